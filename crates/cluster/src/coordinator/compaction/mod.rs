@@ -161,10 +161,13 @@ impl Compactor {
         bounds: CompactionBounds,
     ) -> BoxFuture<'a, Result<Option<CompactionJob>>> {
         Box::pin(async move {
-            let (id, state) = self.cluster.table_named(table).await?;
+            // Most calls follow a commit of this node, and find nothing to do: they cost a look at what is known.
+            let (id, state) = match scope.is_automatic() {
+                true => self.cluster.known_table_named(table).await?,
+                false => self.cluster.table_named(table).await?,
+            };
             let turns = self.writers.background.turns(&id);
-            // Most calls find nothing to do: they cost a look at what is known.
-            let snapshot = self.cluster.snapshot(table).await?;
+            let snapshot = self.cluster.known_snapshot(table).await?;
             let target = self.range_target(&state, &snapshot, bounds.keys_per_range)?;
             let bounds = CompactionBounds {
                 workers: target.workers.max(1),
