@@ -38,7 +38,7 @@ pub struct Config {
     pub data: PathBuf,
     /// Root of the tables: a directory or object store URL. Required in a cluster. Defaults to `lake` in `data`.
     pub lake: Option<String>,
-    /// `meta` and `coordinator` together, `worker`, or all three.
+    /// `meta` and `coordinator` for a metadata node, `coordinator` and `worker` for a compute node, only `worker`, or all three.
     pub roles: Vec<NodeRole>,
     /// Allow a non-loopback listener without TLS. Without `auth`, every client is then an admin.
     pub insecure_dev: bool,

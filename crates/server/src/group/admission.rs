@@ -86,7 +86,7 @@ impl Admission {
         }
 
         match status.member(node) {
-            Some(known) if !known.peer.is_compute => Err(super::compute::not_for_metadata()),
+            Some(known) if !known.peer.is_compute => Err(super::compute::changed_kind(false)),
             Some(known) if known.peer == peer => Ok(()),
             Some(_) => self.member.move_member(node, peer).await,
             None => {
@@ -123,6 +123,7 @@ impl Admission {
         let status = self.member.status();
         self.require_leader()?;
         match status.member(node) {
+            Some(known) if known.peer.is_compute => return Err(super::compute::changed_kind(true)),
             Some(known) if known.peer != peer => {
                 tracing::info!(%node, endpoint, "updating a node's endpoint");
                 self.member.move_member(node, peer).await?;

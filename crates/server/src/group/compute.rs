@@ -55,10 +55,16 @@ pub(crate) async fn known_admission(channels: &Channels, peers: &[String]) -> bo
     }
 }
 
-/// The refusal of a metadata node that was restarted as a compute node.
-pub(crate) fn not_for_metadata() -> Error {
-    let message =
-        "the data directory belongs to a metadata node, which cannot become a compute node";
+/// The refusal of a compute node that was restarted as a metadata node, or the reverse. The first would gain a vote by mistake.
+pub(crate) fn changed_kind(was_compute: bool) -> Error {
+    let [stored, wanted] = if was_compute {
+        ["compute", "metadata"]
+    } else {
+        ["metadata", "compute"]
+    };
+    let message = format!(
+        "the data directory belongs to a {stored} node, which cannot become a {wanted} node"
+    );
     Error::new(Code::InvalidArgument, message).with_hint(
         "restore its roles, or run `tidegate cluster remove` and start it with an empty data directory",
     )

@@ -16,7 +16,7 @@ use tokio::sync::{Semaphore, watch};
 
 use super::startup::Startup;
 use crate::config::Config;
-use crate::group::compute::not_for_metadata;
+use crate::group::compute::changed_kind;
 use crate::group::work::{LateWorkers, NodeWork, keeper_of, worker_id};
 use crate::group::{Admission, Channels, Elsewhere};
 use crate::serving::{CONCURRENT_EXPORTS, Parts, ServedWork, Serving};
@@ -123,11 +123,10 @@ async fn open_among_others(
     let embedded = Embedded::open_member(&config.data, options.clone(), &member).await?;
     let member = embedded.member();
     let status = member.status();
-    let is_metadata = status
-        .member(status.node)
-        .is_some_and(|known| !known.peer.is_compute);
-    if config.is_compute() && is_metadata {
-        return Err(not_for_metadata());
+    if let Some(known) = status.member(status.node)
+        && known.peer.is_compute != config.is_compute()
+    {
+        return Err(changed_kind(known.peer.is_compute));
     }
     let stores = Arc::new(embedded.lake().clone());
     let seat = (member.node(), endpoint);
