@@ -170,9 +170,7 @@ pub(crate) struct DelegateHost {
 }
 
 fn path_on_delegate() -> Error {
-    unsupported("reading a path for another node").with_hint(
-        "run the statement again; for a view with a trigger, run REFRESH MATERIALIZED VIEW once",
-    )
+    unsupported("reading a path for another node").with_hint("run the statement again")
 }
 
 impl Host for DelegateHost {

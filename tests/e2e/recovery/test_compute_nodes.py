@@ -1,11 +1,13 @@
 """Compute nodes join and leave like workers, and lose nothing when they fail."""
 
 import json
+import os
 import signal
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 import tidegate
+from pyarrow import flight
 from recovery_support import stop
 
 ROWS = 260_000
@@ -46,11 +48,67 @@ def test_a_compute_node_never_votes_and_returns_under_its_id(cluster, eventually
     assert eventually(lambda: node.run("sql", "SELECT id FROM t", "-o", "csv", code=None).stdout) == "id\n1\n"
 
 
-def test_a_metadata_node_cannot_become_a_compute_node(cluster):
+@pytest.mark.core
+def test_a_node_cannot_gain_or_lose_its_vote_by_its_roles(cluster, eventually):
+    node = cluster.start_compute("compute")
+    eventually(lambda: node.run("sql", "SELECT 1", code=None).returncode == 0)
+    stop(node)
+    node = cluster.start_worker("compute", roles="meta,coordinator,worker", port=node.port, wait=False)
+    assert node.process.wait(60) != 0
+    assert "belongs to a compute node" in node.log.read_text()
+
     stop(cluster.nodes[0])
     node = cluster.start(0, "--roles", "coordinator,worker", wait=False)
     assert node.process.wait(60) != 0
     assert "belongs to a metadata node" in node.log.read_text()
+
+
+def test_unread_results_block_nobody_and_delay_a_drain(cluster, eventually):
+    meta, node = cluster.nodes[0], cluster.start_compute("compute")
+    sql(cluster, f"CREATE TABLE big AS SELECT id FROM range({ROWS})")
+    ticket = flight.Ticket(json.dumps({"sql": "SELECT id, repeat(CAST(id AS STRING), 60) FROM big"}))
+    address, options = meta.endpoint.replace("http", "grpc"), [("grpc.use_local_subchannel_pool", 1)]
+    readers = [flight.connect(address, generic_options=options).do_get(ticket) for _ in range(10)]
+    first = readers[0].read_chunk().data.num_rows
+    assert sql(cluster, "SELECT count(*) AS n FROM big WHERE id % 2 = 0") == [{"n": ROWS // 2}]
+
+    def running():
+        return next(own.get("jobs") for own in cluster.status()["nodes"] if own["endpoint"] == node.endpoint)
+
+    eventually(lambda: running() == len(readers))
+    for reader in readers[1:]:
+        reader.cancel()
+    meta.run("cluster", "drain", cluster.compute_nodes()[node.endpoint])
+    assert first + readers[0].read_all().num_rows == ROWS
+    eventually(lambda: running() == 0)
+
+
+def test_a_view_that_begins_to_read_a_path_moves_to_the_leader(cluster, cli, eventually):
+    cluster.start_compute("compute")
+    cli.write("landing/rates.csv", "rate\n100\n")
+    rates = f"read_files('{cli.cwd / 'landing/rates.csv'}')"
+    sql(
+        cluster,
+        f"""CREATE TABLE t AS SELECT 1 AS n; CREATE VIEW priced AS SELECT n FROM t;
+        CREATE MATERIALIZED VIEW total TRIGGER ON UPDATE AS SELECT sum(n) AS n FROM priced;
+        CREATE OR REPLACE VIEW priced AS SELECT n * rate AS n FROM t, {rates}""",
+    )
+    eventually(lambda: sql(cluster, "SELECT n FROM total") == [{"n": 100}])
+
+
+def test_slow_views_leave_room_for_a_quick_one(serve, eventually):
+    lake = tidegate.connect(serve().endpoint)
+    lake.sql("CREATE TABLE a (n BIGINT); CREATE TABLE q (n INT)")
+    endless = "SELECT count(*) AS n FROM a, range(1000) r WHERE sha2(concat(n, id), 256) < '0'"
+    # They outnumber the places for slow and for quick refreshes together.
+    for number in range(2 * max(os.process_cpu_count(), 2)):
+        lake.sql(f"CREATE MATERIALIZED VIEW slow_{number} TRIGGER ON UPDATE AS {endless}")
+    lake.sql("CREATE MATERIALIZED VIEW quick TRIGGER ON UPDATE AS SELECT count(*) AS n FROM q")
+    lake.sql("INSERT INTO a SELECT id FROM range(1000000)")
+    for count in range(1, 4):
+        lake.sql("INSERT INTO q VALUES (1)")
+        eventually(lambda count=count: lake.sql("SELECT n FROM quick").to_pylist() == [{"n": count}])
+    assert lake.sql("SELECT max(version) AS v FROM (DESCRIBE HISTORY slow_0)").to_pylist() == [{"v": 0}]
 
 
 @pytest.mark.parametrize("fault", [pytest.param(signal.SIGKILL, marks=pytest.mark.core), signal.SIGSTOP])
@@ -79,8 +137,6 @@ def test_a_write_commits_once_when_its_node_fails(cluster, eventually, fault, wr
 
 
 def test_a_repeated_create_table_as_returns_its_first_result(serve):
-    from pyarrow import flight
-
     client = flight.connect(serve().endpoint.replace("http", "grpc"))
     ticket = {"sql": "CREATE TABLE t AS SELECT id FROM range(3)", "id": "first"}
     results = [client.do_get(flight.Ticket(json.dumps(ticket))).read_all().to_pylist() for _ in range(2)]

@@ -84,6 +84,7 @@ pub struct Worker {
     /// The latest epoch of the placement that it has heard of.
     known_epoch: AtomicU64,
     jobs: Jobs,
+    other_work: Arc<()>,
     /// The sources of the jobs that this node coordinates, by their secret.
     served: Mutex<BTreeMap<u64, Arc<Runner>>>,
     snapshots: SnapshotCache,
@@ -112,6 +113,7 @@ impl Worker {
             held: HeldBudget::new(memory / 4),
             known_epoch: AtomicU64::new(0),
             jobs: Jobs::default(),
+            other_work: Arc::default(),
             served: Mutex::default(),
             snapshots: SnapshotCache::default(),
             indexes: OpenIndexes::default(),
@@ -162,7 +164,13 @@ impl Worker {
     /// Jobs that it holds something for.
     #[must_use]
     pub fn jobs_count(&self) -> usize {
-        self.jobs.count()
+        self.jobs.count() + Arc::strong_count(&self.other_work) - 1
+    }
+
+    /// Counts other work of this node as a job, while the result is held.
+    #[must_use]
+    pub fn count_as_job(&self) -> Arc<()> {
+        Arc::clone(&self.other_work)
     }
 
     /// Events that others have fetched, or are about to take, since the process began.

@@ -69,13 +69,33 @@ impl NodeHandle {
     /// # Errors
     /// `UNAVAILABLE` if it is no longer a member.
     pub fn channel_to(&self, node: NodeId) -> Result<Channel> {
-        let gone = || {
+        self.serving.elsewhere.channels.to(&self.endpoint_of(node)?)
+    }
+
+    /// A connection of its own to another member, which closes when it is dropped.
+    ///
+    /// # Errors
+    /// As [`Self::channel_to`].
+    pub fn connect_to(&self, node: NodeId) -> Result<Channel> {
+        let options = self.serving.elsewhere.channels.transport_options();
+        options.connect(&self.endpoint_of(node)?)
+    }
+
+    fn endpoint_of(&self, node: NodeId) -> Result<String> {
+        let status = self.embedded().member().status();
+        let endpoint = status.member(node).map(|known| known.peer.endpoint.clone());
+        endpoint.ok_or_else(|| {
             Error::new(
                 Code::Unavailable,
                 format!("node {node} has left the cluster"),
             )
-        };
-        self.serving.elsewhere.node(node)?.ok_or_else(gone)
+        })
+    }
+
+    /// Keeps a drain of this node waiting while the result is held.
+    #[must_use]
+    pub fn delay_drain(&self) -> Option<Arc<()>> {
+        Some(self.serving.work.as_ref()?.own.worker.count_as_job())
     }
 
     /// Whether the node has begun to shut down.

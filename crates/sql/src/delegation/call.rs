@@ -16,8 +16,9 @@ use tidegate_rpc::internal::{RunStatementRequest, RunStatementResponse};
 use tidegate_rpc::status::{error_of, is_decided};
 use tidegate_server::extension::NodeHandle;
 use tonic::Status;
+use tonic::transport::Channel;
 
-use super::order::{DelegatedOrder, OrderReport, from_json, to_json};
+use super::order::{DelegatedOrder, DelegatedWork, OrderReport, from_json, to_json};
 use crate::error::from_arrow;
 use crate::outcome::Outcome;
 use crate::warnings::StatementWarnings;
@@ -66,7 +67,12 @@ async fn call(
         order: to_json(order)?,
         parameters,
     };
-    let mut messages = messages(sender, delegate, request)?;
+    // The results that clients leave unread would fill a shared connection, and stop every other call on it.
+    let channel = match order.work {
+        DelegatedWork::Statement(_) => sender.connect_to(delegate)?,
+        DelegatedWork::Refresh { .. } => sender.channel_to(delegate)?,
+    };
+    let mut messages = messages(sender, delegate, channel, request);
     let first = messages.try_next().await?.ok_or_else(|| lost(delegate))?;
     let (message, session) = match from_json(&first.report)? {
         OrderReport::Started { message, session } => (message, session),
@@ -118,10 +124,10 @@ async fn call(
 fn messages(
     sender: &NodeHandle,
     delegate: NodeId,
+    channel: Channel,
     request: RunStatementRequest,
-) -> Result<BoxStream<'static, Result<RunStatementResponse>>> {
-    let mut client = StatementServiceClient::new(sender.channel_to(delegate)?)
-        .max_decoding_message_size(usize::MAX);
+) -> BoxStream<'static, Result<RunStatementResponse>> {
+    let mut client = StatementServiceClient::new(channel).max_decoding_message_size(usize::MAX);
     let opened = async move {
         client
             .run_statement(request)
@@ -138,10 +144,10 @@ fn messages(
         .try_flatten()
         .map_err(from_status);
     let ended = stream::once(async move { Err(lost(delegate)) });
-    Ok(responses
+    responses
         .take_until(given_up(sender, delegate))
         .chain(ended)
-        .boxed())
+        .boxed()
 }
 
 /// Waits until the process that a node has now is dead or cut off.

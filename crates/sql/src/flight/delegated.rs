@@ -44,13 +44,17 @@ impl DelegationApi {
         request: Request<RunStatementRequest>,
     ) -> Result<Response<Responses>, Status> {
         let (_, extensions, request) = request.into_parts();
+        let held = self.0.node.delay_drain();
         let responses = self.run(request, &extensions).boxed().await;
         let responses = responses.map_err(|error| status_of(&error));
         let code = responses
             .as_ref()
             .map_or_else(Status::code, |_| tonic::Code::Ok);
         metrics().count_rpc("RunStatement", &format!("{code:?}"));
-        responses.map(Response::new)
+        let responses = responses?.inspect(move |_| {
+            let _until_the_last_row = &held;
+        });
+        Ok(Response::new(responses.boxed()))
     }
 
     async fn run(

@@ -181,7 +181,7 @@ async fn queries_of(dml: &Dml, reader: &Reader, table: &str) -> Result<Vec<Fragm
         DmlKind::Merge(merge) => {
             queries.push(merge.source_query("*")?);
             let keys = reader.resolved(table).await?.spec.keys;
-            let target = dml.alias.as_ref().or(dml.table.last());
+            let target = dml.alias.as_ref().or_else(|| dml.table.last());
             let is_joined =
                 |key: &String| target.is_some_and(|target| merge.on.mentions_column(target, key));
             let uses_index = !keys.is_empty() && keys.iter().all(is_joined);

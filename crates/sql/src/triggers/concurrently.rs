@@ -42,7 +42,8 @@ impl Default for RefreshLanes {
 }
 
 impl RefreshLanes {
-    /// Waits for room, and refreshes a view in this process. One that turns out to be slow changes its lane.
+    /// Waits for room, and refreshes a view in this process. One that turns out to be slow changes its lane. If that is full, it
+    /// is cancelled and starts again there, so that slow refreshes neither keep quick ones waiting nor grow in number.
     pub(crate) fn refresh(
         self: &Arc<Self>,
         engine: &Engine,
@@ -53,18 +54,19 @@ impl RefreshLanes {
         let (lanes, engine) = (Arc::clone(self), engine.clone());
         Box::pin(async move {
             let closed = |e| Error::internal("the queue of refreshes is closed").with_source(e);
-            let lane = if is_slow { &lanes.slow } else { &lanes.quick };
-            let mut _room = lane.acquire().await.map_err(closed)?;
-            let mut refresh = refresh_triggered(&engine, view, versions);
-            let change_lane = async {
-                sleep(QUICK_MAX).await;
-                lanes.slow.acquire().await
-            };
-            tokio::select! {
-                outcome = &mut refresh => return outcome,
-                room = change_lane, if !is_slow => _room = room.map_err(closed)?,
+            if !is_slow {
+                let room = lanes.quick.acquire().await.map_err(closed)?;
+                let mut refresh = refresh_triggered(&engine, view.clone(), versions.clone());
+                tokio::select! {
+                    outcome = &mut refresh => return outcome,
+                    () = sleep(QUICK_MAX) => drop(room),
+                }
+                if let Ok(_room) = lanes.slow.try_acquire() {
+                    return refresh.await;
+                }
             }
-            refresh.await
+            let _room = lanes.slow.acquire().await.map_err(closed)?;
+            refresh_triggered(&engine, view, versions).await
         })
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use tidegate_change::{Error, SharedMap};
 use tidegate_cluster::metadata::{State, TableId, TableState, TableStatus};
-use tidegate_engine::lineage::{Lineage, VIEW_DEFINITION, trigger};
+use tidegate_engine::lineage::{Lineage, VIEW_DEFINITION, VIEW_PREFIX, trigger};
 use tidegate_engine::views::may_be_view;
 use tidegate_pipeline::Host;
 
@@ -18,6 +18,7 @@ pub(super) struct KnownView {
     pub(super) has_trigger: bool,
     /// The names of the tables and views that it reads.
     pub(super) inputs: Vec<String>,
+    /// Whether its next refresh may read a path.
     pub(super) reads_files: bool,
 }
 
@@ -26,6 +27,8 @@ pub(super) struct Discovery {
     pub(super) views: BTreeMap<TableId, KnownView>,
     /// The views that have no trigger, and were read by the last update.
     pub(super) untriggered: Vec<String>,
+    /// It has the same keys as `views`.
+    lineages: BTreeMap<TableId, Lineage>,
     seen: SharedMap<TableId, Arc<TableState>>,
     /// An ordinary table never becomes a view.
     ordinary: BTreeSet<TableId>,
@@ -42,6 +45,7 @@ impl Discovery {
         let mut errors = Vec::new();
         for id in std::mem::take(&mut self.unread) {
             self.views.remove(&id);
+            self.lineages.remove(&id);
             let Some(table) = state
                 .tables
                 .get(&id)
@@ -65,11 +69,16 @@ impl Discovery {
                         name: table.name.clone(),
                         incarnation: table.incarnation,
                         has_trigger: trigger(&spec).is_some(),
-                        reads_files: lineage.may_read_files(),
-                        inputs: lineage.inputs.into_iter().map(|input| input.name).collect(),
+                        reads_files: true,
+                        inputs: lineage
+                            .inputs
+                            .iter()
+                            .map(|input| input.name.clone())
+                            .collect(),
                     };
                     self.untriggered
                         .extend((!view.has_trigger).then(|| table.name.clone()));
+                    self.lineages.insert(id.clone(), lineage);
                     self.views.insert(id, view);
                 }
                 Err(error) => {
@@ -78,6 +87,20 @@ impl Discovery {
                 }
             }
         }
+
+        for (view, lineage) in self.views.values_mut().zip(self.lineages.values()) {
+            view.reads_files = lineage.may_read_files() || has_other_plan(lineage, state);
+        }
         errors
     }
+}
+
+/// Whether an input has been replaced or, as a permanent view, redefined. The lineage then no longer tells what a view reads.
+fn has_other_plan(lineage: &Lineage, state: &State) -> bool {
+    lineage.inputs.iter().any(|input| {
+        state.table_named(&input.name).is_none_or(|(id, table)| {
+            let is_redefined = table.head.is_none_or(|head| head.0 != input.version);
+            id.0 != input.id || (input.name.starts_with(VIEW_PREFIX) && is_redefined)
+        })
+    })
 }
