@@ -91,13 +91,11 @@ mod tests {
         }
         let loads = StatementLoads::default();
         let choose = |seconds| loads.choose(&state, Duration::from_secs(seconds)).unwrap();
+        let for_a_moment = |seconds| choose(seconds).0.0;
 
         let (first, _running) = choose(1);
-        assert_eq!(
-            [first, choose(2).0, choose(3).0].map(|node| node.0),
-            [1, 2, 2]
-        );
+        assert_eq!([first.0, for_a_moment(2), for_a_moment(3)], [1, 2, 2]);
         loads.avoid(NodeId(2), Duration::from_secs(3));
-        assert_eq!([choose(4).0, choose(20).0].map(|node| node.0), [1, 2]);
+        assert_eq!([for_a_moment(4), for_a_moment(20)], [1, 2]);
     }
 }
