@@ -49,8 +49,8 @@ pub(crate) use materialized::{SharedCtes, SharedRows, is_shared_cte};
 use native::Position;
 use operators::{COPIED_OPERATORS_MAX, columns_of, filter, project, size_of, too_large};
 use outer::OuterRows;
-use references::{free_references, has_term, is_correlated, map_expressions, subquery_of};
-pub(crate) use references::{is_subquery, with_outer_names};
+use references::{free_references, is_correlated, map_expressions};
+pub(crate) use references::{has_column, has_term, is_subquery, subquery_of, with_outer_names};
 
 /// An operator is visited again for each subquery around it.
 const STEPS_PER_OPERATOR: usize = 20;

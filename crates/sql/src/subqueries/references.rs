@@ -23,7 +23,7 @@ pub(crate) fn is_subquery(node: &LogicalPlan) -> bool {
     matches!(node, LogicalPlan::Subquery(_))
 }
 
-pub(super) fn subquery_of(term: &Expr) -> Option<&Subquery> {
+pub(crate) fn subquery_of(term: &Expr) -> Option<&Subquery> {
     match term {
         Expr::ScalarSubquery(subquery) => Some(subquery),
         Expr::Exists(test) => Some(&test.subquery),
@@ -52,12 +52,12 @@ pub(super) fn new_subquery(plan: LogicalPlan) -> Subquery {
 }
 
 /// Whether an expression has such a term outside of its subqueries.
-pub(super) fn has_term(value: &Expr, is_wanted: impl Fn(&Expr) -> bool) -> bool {
+pub(crate) fn has_term(value: &Expr, is_wanted: impl Fn(&Expr) -> bool) -> bool {
     matches!(value.exists(|term| Ok(is_wanted(term))), Ok(true))
 }
 
 /// Whether a schema has this very column. DataFusion's own test ignores a qualifier that the column lacks.
-pub(super) fn has_column(schema: &DFSchema, column: &Column) -> bool {
+pub(crate) fn has_column(schema: &DFSchema, column: &Column) -> bool {
     schema.iter().any(|(qualifier, field)| {
         qualifier == column.relation.as_ref() && *field.name() == column.name
     })

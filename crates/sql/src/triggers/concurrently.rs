@@ -153,7 +153,7 @@ fn at_home(
         .await
         {
             CallResult::Done(outcome) => {
-                // The pass goes on to read the view's new version from this node's state.
+                // The pass then reads the view's new version from this node's state.
                 node.reader().await?;
                 Ok(outcome?.message)
             }

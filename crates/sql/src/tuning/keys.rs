@@ -1,10 +1,10 @@
 //! Follows a join's key down a plan. A key is the position of a column, because names change on the way.
 
-use datafusion::common::tree_node::TreeNode;
 use datafusion::common::{Column, NullEquality};
 use datafusion::logical_expr::{Expr, Join, JoinType, LogicalPlan};
 
 use crate::sources::TableRows;
+use crate::subqueries::{has_term, subquery_of};
 
 /// The input from which an operator copies a column, and the column's position there.
 ///
@@ -71,16 +71,9 @@ pub(super) fn is_table(plan: &LogicalPlan) -> bool {
 
 /// Whether a value depends only on its row.
 pub(super) fn is_repeatable(value: &Expr) -> bool {
-    let needs_plan = value.exists(|term| {
-        Ok(matches!(
-            term,
-            Expr::ScalarSubquery(_)
-                | Expr::InSubquery(_)
-                | Expr::Exists(_)
-                | Expr::OuterReferenceColumn(..)
-        ))
-    });
-    matches!(needs_plan, Ok(false)) && !value.is_volatile()
+    let needs_plan =
+        |term: &Expr| subquery_of(term).is_some() || matches!(term, Expr::OuterReferenceColumn(..));
+    !has_term(value, needs_plan) && !value.is_volatile()
 }
 
 /// The filtered tables that have every value of a key, each with its own column.

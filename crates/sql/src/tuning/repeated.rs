@@ -22,7 +22,7 @@ use datafusion::logical_expr::{
 use super::joins::has_condition;
 use super::keys::{is_repeatable, is_table};
 use crate::corrections::{any_node, correct_dependencies};
-use crate::subqueries::SharedRows;
+use crate::subqueries::{SharedRows, has_column};
 
 /// The search compares operators in pairs, so it looks only at this many.
 const CANDIDATES_MAX: usize = 64;
@@ -40,7 +40,7 @@ pub(super) fn share(plan: LogicalPlan) -> Result<LogicalPlan> {
         let is_copy = is_costly_kind(&node)
             && columns
                 .iter()
-                .all(|column| body.schema().has_column(column))
+                .all(|column| has_column(body.schema(), column))
             && merged(&body, &node).is_some();
         if !is_copy {
             return Ok(Transformed::no(node));
