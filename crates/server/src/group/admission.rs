@@ -170,7 +170,7 @@ impl Admission {
         Ok(())
     }
 
-    /// Removes a node; a metadata node for ever.
+    /// Removes a node. Only a compute node may join again under the same id.
     ///
     /// # Errors
     /// `NOT_LEADER`, `NOT_FOUND`, `INVALID_ARGUMENT` for the last voter or a loss of quorum, what the log says.

@@ -336,7 +336,7 @@ impl Compactor {
         Ok(Some((self.writers.background.open(index), work)))
     }
 
-    /// Whether another coordinator maintains the table, in an attempt below this number. It goes on until nothing is due.
+    /// Whether another coordinator maintains the table, in an attempt below this number. It continues until nothing is due.
     ///
     /// Each coordinator that writes a table also compacts it. If two rewrote the same files, each commit would make work for
     /// the other.
