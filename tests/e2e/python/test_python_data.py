@@ -240,3 +240,14 @@ def test_large_arrow_uploads_keep_their_values_however_they_are_cut(lake):
         assert lake.apply(name, data.to_reader(max_chunksize=size)).inserted == count
         found = lake.read(name, order=True)
         assert found == data.cast(found.schema)
+
+
+def test_results_have_aligned_buffers(lake):
+    lake.apply("t", EVENTS)
+    results = [lake.read("t"), lake.scan("t").read_all(), lake.get_rows("t", [1, 2]).rows]
+    # The length of a name moves the buffers within their message.
+    results += [lake.sql(f"SELECT id AS {'n' * length}, city FROM t") for length in range(1, 17)]
+
+    chunks = [chunk for table in results for column in table.columns for chunk in column.chunks]
+    assert [table.num_rows for table in results] == [2] * 19
+    assert {buffer.address % 64 for chunk in chunks for buffer in chunk.buffers() if buffer} == {0}

@@ -20,7 +20,7 @@ from . import _upload
 from ._cluster import Cluster
 from ._errors import TidegateError, TidegateWarning
 from ._keys import KeyRows, key_json, listed_keys
-from ._node import Node
+from ._node import ALIGNED, Node
 from ._results import (
     Batch,
     BatchResult,
@@ -220,7 +220,8 @@ class Client:
             warnings.warn(f"table {table}: {warning}", TidegateWarning, stacklevel=2)
         missing = set(response.missing_keys)
         missing_keys = [key for key, text in zip(keys, texts, strict=True) if text in missing]
-        return KeyRows(pa.ipc.open_stream(response.arrow_rows).read_all(), missing_keys, response.version)
+        rows = pa.ipc.open_stream(response.arrow_rows, options=ALIGNED).read_all()
+        return KeyRows(rows, missing_keys, response.version)
 
     def scan(
         self, table: str, *, columns: Sequence[str] | None = None, where: str | None = None, version: int | None = None

@@ -24,6 +24,10 @@ from ._errors import TidegateError, from_status
 # During a retry: when the first attempt began. The node then returns a job that was cancelled since, not a new one.
 FIRST_ATTEMPT: ContextVar[float | None] = ContextVar("first_attempt", default=None)
 
+# Buffers start anywhere in a gRPC message, and engines such as DuckDB warn of each one that is not aligned. PyArrow can
+# align them since version 21, and Superset requires an earlier one.
+ALIGNED = pa.ipc.IpcReadOptions(ensure_alignment=pa.ipc.Alignment.At64Byte) if hasattr(pa.ipc, "Alignment") else None
+
 _DETAILS = "grpc-status-details-bin"
 _CHANNEL_OPTIONS = [
     ("grpc.max_receive_message_length", -1),
@@ -169,7 +173,7 @@ class Node:
                 middleware=[middleware],
                 generic_options=self._options,
             ) as client:
-                yield client, flight.FlightCallOptions(timeout=self._timeout, headers=headers)
+                yield client, flight.FlightCallOptions(timeout=self._timeout, headers=headers, read_options=ALIGNED)
         except (flight.FlightError, pa.ArrowException) as error:
             status = _FLIGHT_STATUSES.get(type(error), "UNKNOWN")
             raise from_status(self.endpoint, status, str(error), middleware.trailers.details) from None
