@@ -80,7 +80,7 @@ def test_a_batch_by_url_is_a_job(lake, cli, monkeypatch):
     job = lake.job(batch.job_id)
     assert (job.kind, job.batch_id, job.wait().inserted) == ("batch", "good", 2)
     assert job.result == lake.batch("t", "good").result
-    assert lake.submit("t", [{"id": 3, "seq": 1}], "upload").job_id is None
+    assert lake.job(lake.submit("t", [{"id": 3, "seq": 1}], "upload").job_id).wait().inserted == 1
 
     failed = lake.job(lake.submit("t", cli.write("bad.jsonl", [{"id": None, "seq": 1}]).as_uri()).job_id)
     with pytest.raises(tidegate.TidegateError, match="(?s)NULL_KEY.*bad.jsonl"):

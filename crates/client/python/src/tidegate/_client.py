@@ -57,6 +57,8 @@ class Client:
         self._cluster = cluster
         self._sql_session: str | None = None
         self._on_warning: Callable[[str], None] = _issue_warning
+        # A scheduler sets this, to give a retry id to each script that has none.
+        self._retry_id_for: Callable[[str], str | None] | None = None
 
     def create_table(self, spec: Spec, *, exist_ok: bool = False) -> None:
         """Creates a table from a dict, YAML text or the path of a spec. `exist_ok` leaves an existing table as is."""
@@ -141,16 +143,18 @@ class Client:
         snapshot_version: SnapshotVersion | None = None,
         snapshot_position: SnapshotVersion | Mapping[str, Any] | None = None,
         snapshot_scope: str | None = None,
+        new_files: bool = False,
         dry_run: bool = False,
     ) -> BatchResult:
         """Applies change events as one table version, exactly once, and returns the counts and watermark.
 
         `data` is one or more paths or URLs, a pandas or Polars frame, an Arrow stream, an iterable of frames, or a
-        list of dicts. Without `batch_id`, the id is derived from the content.
+        list of dicts. Without `batch_id`, the id is derived from the content. With `new_files`, repeating a
+        `batch_id` applies the files that are new under that id, and changed ones if the table has keys and a sequence.
         """
         snapshot = _snapshot(snapshot_version, snapshot_position, snapshot_scope)
-        options = _present(batch_id=batch_id, format=format, snapshot=snapshot, dry_run=dry_run)
-        batch = self._submit(table, data, options, wait=True)
+        options = _present(batch_id=batch_id, format=format, snapshot=snapshot, new_files=new_files or None)
+        batch = self._submit(table, data, {**options, "dry_run": dry_run}, wait=True)
         if batch.result is None:
             hint = "repeat the call to keep waiting; the batch is applied once"
             raise TidegateError("TIMED_OUT", f"table {table}: batch {batch.batch_id} is still running", hint)
@@ -166,9 +170,14 @@ class Client:
         *,
         format: str | None = None,
         snapshot_version: SnapshotVersion | None = None,
+        new_files: bool = False,
     ) -> Batch:
-        """Like `apply`, but returns once the batch is accepted. Without a `job_id`, it is lost if its node dies."""
-        options = _present(batch_id=batch_id, format=format, snapshot=_snapshot(snapshot_version, None))
+        """Like `apply`, but returns once the batch is accepted. Follow it by its `job_id`.
+
+        An upload is lost if its node dies, and `job` then returns None.
+        """
+        snapshot = _snapshot(snapshot_version, None)
+        options = _present(batch_id=batch_id, format=format, snapshot=snapshot, new_files=new_files or None)
         return self._submit(table, data, options, wait=False)
 
     def batch(self, table: str, batch_id: str) -> Batch | None:
@@ -254,17 +263,26 @@ class Client:
         """Returns quarantined events with their reason and position."""
         return self._get(rejects=_present(table=table, limit=limit))
 
-    def sql(self, statements: str) -> pa.Table:
-        """Runs a statement or script, and returns the last result. Temporary views last as long as the connection."""
-        rows, _, warning_lines = self._run_sql(statements)
+    def sql(self, statements: str, *, retry_id: str | None = None) -> pa.Table:
+        """Runs a statement or script, and returns the last result. Temporary views last as long as the connection.
+
+        With `retry_id`, each write is a job that continues without this client. A call with the same id joins a write
+        that is running, returns the result of one that has succeeded, and runs the other statements.
+        """
+        rows, _, warning_lines = self._run_sql(statements, retry_id)
         for line in warning_lines:
             self._on_warning(line)
         return rows
 
-    def _run_sql(self, statements: str) -> SqlResult:
+    def _run_sql(self, statements: str, retry_id: str | None) -> SqlResult:
+        if retry_id is None and self._retry_id_for:
+            retry_id = self._retry_id_for(statements)
+        # A random id covers only the attempts of this call.
+        identity = {"id": str(uuid.uuid4())} if retry_id is None else {"retry_id": retry_id}
+        result = self._get(**_present(sql=statements, session=self._sql_session, **identity))
+
         warning_lines: list[str] = []
         status_lines: list[str] = []
-        result = self._get(**_present(sql=statements, session=self._sql_session, id=str(uuid.uuid4())))
         metadata = result.schema.metadata or {}
         if b"tidegate.session" in metadata:
             self._sql_session = metadata[b"tidegate.session"].decode()
@@ -289,6 +307,8 @@ class Client:
         paths = _upload.paths_of(data)
         if paths and any("://" in path for path in paths):
             return self._submit_urls(table, paths, options, wait)
+        if paths is None and "new_files" in options:
+            raise ValueError("new_files: expected paths or URLs, found rows")
 
         def send(upload: Upload) -> Batch:
             return self._cluster.retry(lambda node: upload.send(node, table, options, wait))
@@ -304,6 +324,8 @@ class Client:
                 earlier = self.batch(table, batch_id) if batch_id else None
                 if earlier is None or earlier.result is None:
                     raise
+                if "new_files" in options and (remaining := list(filter(_upload.has_files, paths))):
+                    return send(_upload.of_files(remaining, scratch, is_snapshot=False))
                 return replace(earlier, result=replace(earlier.result, repeated=True))
 
     def _send_rows(

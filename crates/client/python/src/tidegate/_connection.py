@@ -52,6 +52,7 @@ class Connection(FlowClient, JobClient, PipelineClient, StatusClient):
         """
         session = _Session(self._cluster, self._local)
         session._sql_session, session._on_warning = self._sql_session, on_warning or self._on_warning
+        session._retry_id_for = self._retry_id_for
         return session
 
     def close(self) -> None:

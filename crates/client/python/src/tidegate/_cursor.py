@@ -34,8 +34,10 @@ class Cursor:
         self.summary: dict[str, Any] = {}
         self._rows: Iterator[Row] | None = None
 
-    def execute(self, operation: str, parameters: Sequence[object] | None = None) -> "Cursor":
-        """Runs a statement or script, and keeps the last result."""
+    def execute(
+        self, operation: str, parameters: Sequence[object] | None = None, *, retry_id: str | None = None
+    ) -> "Cursor":
+        """Runs a statement or script, and keeps the last result. `retry_id` is that of `Connection.sql`."""
         self._check_open()
         self._reset()
         try:
@@ -43,7 +45,7 @@ class Cursor:
         except (TypeError, ValueError) as error:
             raise ProgrammingError("INVALID_ARGUMENT", str(error)) from None
         try:
-            table, self.statusmessage, warnings = self.connection._run_sql(statement)
+            table, self.statusmessage, warnings = self.connection._run_sql(statement, retry_id)
         except TidegateError as error:
             raise classify(error) from None
         if self.statusmessage is None:

@@ -77,7 +77,10 @@ class AlterResult:
 
 # The receipt of an erasure, as `tidegate erase` prints it.
 Receipt: TypeAlias = dict[str, Any]
-JobResult: TypeAlias = BatchResult | OptimizeResult | VacuumResult | VerifyResult | ExportResult | AlterResult | Receipt
+# A statement's job has no result.
+JobResult: TypeAlias = (
+    BatchResult | OptimizeResult | VacuumResult | VerifyResult | ExportResult | AlterResult | Receipt | None
+)
 
 
 def optional(message: Any, name: str) -> Any:
@@ -97,7 +100,7 @@ def progress_of(job: Any) -> BatchProgress | None:
     )
 
 
-def result_of(job: Any) -> JobResult | None:
+def result_of(job: Any) -> JobResult:
     match job.WhichOneof("result"):
         case "batch":
             return result_from_message(job.table, job.batch_id, job.batch)

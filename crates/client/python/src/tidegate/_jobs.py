@@ -38,11 +38,15 @@ _PAGE_SIZE_MAX = 1000
 
 
 class Job(Generic[R]):
-    """A job as of the last call that read it. It works as long as its connection is open."""
+    """A job as of the last call that read it. It works as long as its connection is open.
+
+    A job of the kind `statement` has no `result`, and may have no `table`. Its `statement` is a word such as `INSERT`.
+    """
 
     id: str
     table: str
-    kind: Literal["batch", "optimize", "vacuum", "verify", "export", "alter", "erase"]
+    kind: Literal["batch", "optimize", "vacuum", "verify", "export", "alter", "erase", "statement"]
+    statement: str | None
     state: Literal["queued", "running", "succeeded", "failed", "cancelled"]
     batch_id: str | None
     node_id: int | None
@@ -103,10 +107,10 @@ class Job(Generic[R]):
             time.sleep(min(next(delays), remaining))
         if self.error:
             raise self.error
-        if self.result is None:
+        if self.result is None and self.kind != "statement":
             message = f"job {self.id} succeeded, but its {self.kind} result is not available"
             raise TidegateError("UNSUPPORTED", message)
-        return self.result
+        return cast(R, self.result)
 
     def cancel(self) -> bool:
         """Returns whether the job is cancelled. One that has finished or prepared its commit is not."""
@@ -116,6 +120,8 @@ class Job(Generic[R]):
         state = job.DESCRIPTOR.fields_by_name["state"].enum_type.values_by_number[job.state]
         self.id, self.table, self.kind = job.job_id, job.table, job.kind
         self.state = state.name.removeprefix("JOB_STATE_").lower()
+        # During a rolling upgrade, a node's message may lack this field.
+        self.statement = getattr(job, "statement", None) or None
         self.batch_id = job.batch_id or None
         self.node_id = optional(job, "node_id")
         self.takeovers = job.takeovers_count
@@ -249,7 +255,7 @@ class JobClient(Client):
                 return list(found.values())[:limit]
 
     def cancel_batch(self, table: str, batch_id: str) -> Batch | None:
-        """Cancels a batch, also one without a job. Returns its status, or None if the cluster does not know it."""
+        """Cancels a batch by its id. Returns its status, or None if the cluster does not know it."""
         try:
             response = self._cluster.call("BatchService", "CancelBatch", table=table, batch_id=batch_id)
         except TidegateError as error:

@@ -70,7 +70,7 @@ class BatchResult:
 
 @dataclass(frozen=True)
 class Batch:
-    """The status of a submitted batch. One that was submitted by URL has a `job_id`."""
+    """The status of a submitted batch. `Connection.job` takes its `job_id`."""
 
     table: str
     batch_id: str

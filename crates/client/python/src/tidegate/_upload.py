@@ -54,14 +54,17 @@ class Upload:
 
     def send(self, node: Node, table: str, options: Mapping[str, Any], wait: bool) -> Batch:
         request = json.dumps({**options, "content": self.content, "rows": self.rows}).encode()
+        job_id = None
         with node.put(_put.messages(table, request, self.schema, self.batches())) as responses:
             for response in map(json.loads, responses):
                 if "result" in response:
                     result = result_from_json(response["result"])
-                    return Batch(table, result.batch_id, "succeeded", result)
-                # The result of a repeated batch follows at once.
-                if "taken" in response and not wait and not response["taken"].get("repeated"):
-                    return Batch(table, response["taken"]["batch_id"], "running")
+                    return Batch(table, result.batch_id, "succeeded", result, job_id=job_id)
+                if taken := response.get("taken"):
+                    job_id = taken.get("job_id") or None
+                    # The result of a repeated batch follows at once.
+                    if not wait and not taken.get("repeated"):
+                        return Batch(table, taken["batch_id"], "running", job_id=job_id)
         raise TidegateError("OUTCOME_UNKNOWN", f"table {table}: the upload ended without a result")
 
 
@@ -71,6 +74,13 @@ def paths_of(data: Any) -> list[str] | None:
     if items and all(isinstance(item, str | os.PathLike) for item in items):
         return [os.fspath(item) for item in items]
     return None
+
+
+def has_files(source: str) -> bool:
+    try:
+        return bool(_expand(source, is_snapshot=False))
+    except FileNotFoundError:
+        return False
 
 
 def of_files(paths: Sequence[str], scratch: Path, is_snapshot: bool) -> Upload:
