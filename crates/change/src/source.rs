@@ -45,7 +45,15 @@ pub enum InputOrder {
     Unordered,
     /// The events follow each other, but may precede any event that the table has, like replayed rejects.
     Overtaken,
+    /// The events were derived from existing rows, and have no order. Their files have the table's stored columns,
+    /// [`SEED_SEQUENCE`] and [`SEED_DELETES`], whatever the table's format and conditions are.
+    Seed,
 }
+
+/// The column of a seed with the sequence of each event.
+pub const SEED_SEQUENCE: &str = "_seed_sequence";
+/// The column of a seed that is true for a delete.
+pub const SEED_DELETES: &str = "_seed_deletes";
 
 /// The records of a source as they came, for errors and rejects only.
 pub trait RawRecords: fmt::Debug + Send + Sync {

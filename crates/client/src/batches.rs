@@ -39,6 +39,8 @@ pub struct SubmitOptions {
     pub offsets: BTreeMap<String, (Option<i64>, i64)>,
     /// Apply content once more that a batch with a derived id holds already.
     pub force: bool,
+    /// If the batch id has committed, apply the files that it lacked.
+    pub new_files: bool,
     /// Execute and count, but commit nothing.
     pub dry_run: bool,
 }
@@ -118,6 +120,7 @@ impl Client {
             wait: false,
             dry_run: options.dry_run,
             force: options.force,
+            new_files: options.new_files,
             sequence: options.sequence.clone(),
             logical_time: options.logical_time_ms.map(timestamp),
             snapshot: self.snapshot.clone().map(|own| v1::Snapshot {

@@ -46,8 +46,10 @@ pub use tables::{TablePage, VersionPage};
 pub use tidegate_change::{ReadConsistency, WarningCode};
 pub use tidegate_rpc::batch::{Snapshot, json_from, result_from, version_from};
 pub use tidegate_rpc::flight;
-pub use tidegate_rpc::job::{activity_json as job_activity_json, state_word as job_state_word};
-pub use tidegate_rpc::sql::SqlTicket;
+pub use tidegate_rpc::job::{
+    activity_json as job_activity_json, batch_of_job_id, state_word as job_state_word,
+};
+pub use tidegate_rpc::sql::{SqlTicket, write_job_id};
 pub use tidegate_rpc::time::timestamp_ms;
 pub use tidegate_rpc::v1;
 pub use tidegate_rpc::warning::convert_warnings;

@@ -115,6 +115,7 @@ impl Client {
                 batch.batch_id = result.batch_id.0;
             }
         }
+        batch.job_id = tidegate_rpc::job::batch_job_id(table, &batch.batch_id);
         Ok(batch)
     }
 
@@ -205,6 +206,7 @@ fn put_request(options: &SubmitOptions, snapshot: Option<Snapshot>) -> PutReques
         rows: None,
         format: options.format.clone(),
         force: options.force,
+        new_files: options.new_files,
         dry_run: options.dry_run,
     }
 }
@@ -245,9 +247,9 @@ fn outcome_in(answer: &[u8]) -> Result<Option<PutOutcome>> {
     match from_json::<PutAnswer>("an answer", answer)? {
         PutAnswer::Received { .. } | PutAnswer::Progress { .. } => Ok(None),
         // The result of a repeated batch follows at once.
-        PutAnswer::Taken { batch_id, repeated } => {
-            Ok((!repeated).then_some(PutOutcome::Taken(batch_id)))
-        }
+        PutAnswer::Taken {
+            batch_id, repeated, ..
+        } => Ok((!repeated).then_some(PutOutcome::Taken(batch_id))),
         PutAnswer::Result(result) => {
             let result = BatchResult::from_json(&result)?;
             Ok(Some(PutOutcome::Done(Box::new(result))))

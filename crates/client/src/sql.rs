@@ -29,7 +29,7 @@ impl Client {
     /// # Errors
     /// The error of the first statement that fails; errors of a running query come with its rows.
     pub async fn run_sql(&self, ticket: &SqlTicket) -> Result<SqlOutput> {
-        let repeat = if ticket.id.is_some() {
+        let repeat = if ticket.id.is_some() || ticket.retry_id.is_some() {
             Repeat::Always
         } else {
             Repeat::WhenNotDone

@@ -27,6 +27,11 @@ impl Cancellation {
         *self.0.borrow()
     }
 
+    /// Completes when it is asked for.
+    pub async fn asked(&self) {
+        drop(self.guard(std::future::pending::<Result<()>>()).await);
+    }
+
     /// Runs what may be dropped, until it is done or the cancellation is asked for.
     ///
     /// # Errors

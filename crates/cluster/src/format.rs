@@ -151,6 +151,25 @@ impl Feature {
         protocol: 12,
     };
 
+    /// An older member cannot read the job of a statement.
+    pub const STATEMENT_JOBS: Self = Self {
+        name: "retry ids of statements",
+        protocol: 12,
+    };
+
+    /// An older coordinator would take over such a job, and apply all of its files. Until this is active, the option is
+    /// ignored, so a batch id with a late file fails.
+    pub const NEW_FILES: Self = Self {
+        name: "batches of only the new files",
+        protocol: 12,
+    };
+
+    /// An older node would store the events' values in a generated column, and would read a seed as events.
+    pub const DIMENSIONS: Self = Self {
+        name: "generated columns and seeds",
+        protocol: 12,
+    };
+
     // The features below are always active. Only the state machine checks them, because a member that replays the entries
     // of an older protocol must reach the same state as the members that applied them at the time.
 

@@ -40,6 +40,7 @@ mod sample;
 mod scan;
 mod seen;
 mod syntax;
+mod text_lines;
 pub mod transcode;
 mod type_text;
 
@@ -76,4 +77,5 @@ pub use paths::{
 pub use plan::{DecodePlan, Decoded};
 pub use rows::NANOSECONDS;
 pub use sample::{Sampled, sample};
+pub use text_lines::TextLines;
 pub use tidegate_change::{Error, Result};

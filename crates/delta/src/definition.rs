@@ -58,6 +58,8 @@ pub mod properties {
     pub const UNITY_CATALOG: &str = "tidegate.unityCatalog";
 }
 
+/// The metadata of a generated column.
+const GENERATION_EXPRESSION: &str = "delta.generationExpression";
 /// Most clustering columns that Delta for Spark reads.
 const CLUSTERING_COLUMNS_MAX: usize = 4;
 /// Stands for "for ever": readers subtract it from the time and must not fall below the epoch.
@@ -174,6 +176,14 @@ impl TableDefinition {
             .map_err(|e| e.context(format!("table {name}")))?;
         if from.is_some_and(crate::schema::never_had_rows) {
             assigned.forget_widening();
+        }
+        // Other engines then compute or check these columns, or else refuse to write.
+        for column in &mut assigned.columns {
+            if let Some(expression) = spec.spec.generation(&column.name) {
+                column
+                    .metadata
+                    .insert(GENERATION_EXPRESSION.into(), expression.into());
+            }
         }
         let partition_columns = partition_columns(spec, &assigned.columns)?;
         check_cluster_column(spec, &arrow)?;
@@ -432,6 +442,9 @@ fn protocol(
     );
     if spec.spec.change_data_feed != FeedMode::False {
         writer.insert("changeDataFeed".into());
+    }
+    if spec.spec.generated_columns().next().is_some() {
+        writer.insert("generatedColumns".into());
     }
     if clustering.is_some() {
         writer.insert("clustering".into());

@@ -319,7 +319,7 @@ impl Lineage {
 
     /// Makes a batch that replaces all rows commit this lineage. A refresh also gives the time when it `started`.
     pub fn record(self, batch: &ViewCounts, started: Option<RefreshStart>) {
-        batch.set_lineage(move |base| {
+        batch.set_domain(Domain::Lineage, move |base| {
             let mut lineage = Self {
                 inputs: Vec::new(),
                 ..self.clone()

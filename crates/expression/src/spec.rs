@@ -2,11 +2,11 @@
 
 use arrow::datatypes::{Field, Schema};
 use tidegate_change::spec::layout::pseudo_column_type;
-use tidegate_change::spec::{Dialect, PSEUDO_COLUMNS};
+use tidegate_change::spec::{Dialect, PSEUDO_COLUMNS, ResolvedSpec};
 use tidegate_change::{Code, Result, TableSpec};
 
 use crate::spark::AnsiMode;
-use crate::{Compiled, dialects};
+use crate::{Compiled, GeneratedColumns, dialects};
 
 /// Checks the conditions of a spec, so that a table is not created that refuses every batch.
 ///
@@ -66,6 +66,9 @@ pub fn check_conditions(spec: &TableSpec) -> Result<()> {
     for rule in &spec.expectations {
         check(Dialect::Spark, &rule.expect)
             .map_err(|error| error.context(context(&format!("expectation {}", rule.name))))?;
+    }
+    if spec.generated_columns().next().is_some() {
+        GeneratedColumns::new(spec, &ResolvedSpec::declared(spec.clone()).layout()?)?;
     }
     Ok(())
 }

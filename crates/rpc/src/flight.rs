@@ -176,6 +176,9 @@ pub struct PutRequest {
     pub format: Option<String>,
     /// Apply content once more that a batch with a derived id holds already.
     pub force: bool,
+    /// If the batch id has committed, apply the files that it lacked.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub new_files: bool,
     /// Execute and count, but commit nothing.
     pub dry_run: bool,
     /// Set if the messages are a complete snapshot of the source.
@@ -232,6 +235,9 @@ pub enum PutAnswer {
     Taken {
         /// Id of the batch.
         batch_id: String,
+        /// The id with which `JobService` finds it.
+        #[serde(default)]
+        job_id: String,
         /// Whether the table already holds the batch. The result then follows at once.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         repeated: bool,
@@ -304,9 +310,10 @@ mod tests {
     fn an_answer_says_in_one_member_what_it_tells() {
         let taken = PutAnswer::Taken {
             batch_id: "b".into(),
+            job_id: "j".into(),
             repeated: false,
         };
         let text = String::from_utf8(to_json("answer", &taken).unwrap()).unwrap();
-        assert_eq!(text, "{\"taken\":{\"batch_id\":\"b\"}}");
+        assert_eq!(text, r#"{"taken":{"batch_id":"b","job_id":"j"}}"#);
     }
 }

@@ -25,6 +25,18 @@ impl From<StartWork> for Work {
     }
 }
 
+/// The job id of a batch for which the cluster has recorded no job.
+#[must_use]
+pub fn batch_job_id(table: &str, batch_id: &str) -> String {
+    format!("batch/{table}/{batch_id}")
+}
+
+/// The table and the batch id in a [`batch_job_id`].
+#[must_use]
+pub fn batch_of_job_id(job_id: &str) -> Option<(&str, &str)> {
+    job_id.strip_prefix("batch/")?.split_once('/')
+}
+
 impl From<StartJobRequest> for SubmitJobRequest {
     fn from(request: StartJobRequest) -> Self {
         Self {

@@ -17,9 +17,22 @@ pub struct SqlTicket {
     pub sql: String,
     /// The temporary views and the current schema, as an earlier result returned them.
     pub session: Option<String>,
-    /// DML that is sent again with the same id commits once.
+    /// Identifies one call, so that the DML in it commits once if the client sends it again.
     pub id: Option<String>,
+    /// The caller's own id. The script then continues without its client, and a retry joins each write or gets its result.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub retry_id: Option<String>,
     /// Added to the line numbers in errors.
     #[serde(default)]
     pub line_offset: u64,
+}
+
+/// The job id of a script's write, which counts from 1.
+#[must_use]
+pub fn write_job_id(retry_id: &str, number: usize) -> String {
+    if number == 1 {
+        retry_id.to_owned()
+    } else {
+        format!("{retry_id}#{number}")
+    }
 }

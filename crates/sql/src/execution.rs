@@ -12,6 +12,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use futures::{FutureExt, stream};
 use tidegate_change::{Code, Error, Result};
+use tidegate_cluster::Cancellation;
 use tidegate_query::Rows;
 use tokio::runtime::{Builder, Handle, Runtime, RuntimeFlavor};
 use tokio::sync::mpsc;
@@ -49,6 +50,7 @@ tokio::task_local! {
     /// Whether the caller of [`spawn`] has left.
     static IS_ABANDONED: Arc<AtomicBool>;
     static DEADLINE: Instant;
+    static CANCELLATION: Cancellation;
 }
 
 thread_local! {
@@ -82,8 +84,9 @@ pub(crate) fn check_running(started: Instant, has_ended: &AtomicBool) -> Result<
         return Err(timed_out());
     }
     let is_abandoned = IS_ABANDONED.try_with(|flag| flag.load(Ordering::Relaxed));
-    if is_abandoned == Ok(true) || has_ended.load(Ordering::Relaxed) {
-        return Err(Error::new(Code::Cancelled, "the statement was cancelled"));
+    let is_cancelled = CANCELLATION.try_with(Cancellation::is_asked);
+    if is_abandoned == Ok(true) || is_cancelled == Ok(true) || has_ended.load(Ordering::Relaxed) {
+        return Err(cancelled());
     }
 
     let latest = LAST_HANDOVER
@@ -94,6 +97,10 @@ pub(crate) fn check_running(started: Instant, has_ended: &AtomicBool) -> Result<
         aside(|| std::thread::sleep(HANDOVER_PAUSE));
     }
     Ok(())
+}
+
+pub(crate) fn cancelled() -> Error {
+    Error::new(Code::Cancelled, "the statement was cancelled")
 }
 
 fn timed_out() -> Error {
@@ -120,31 +127,69 @@ pub(crate) fn spawn<T: Send + 'static>(
     })
 }
 
-/// When a statement must end.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Deadline(Option<Instant>);
+/// When a statement must end: at a time, or when it is cancelled.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Deadline {
+    time: Option<Instant>,
+    /// Set while a client's script runs.
+    pub(crate) cancellation: Option<Cancellation>,
+}
 
 impl Deadline {
     pub(crate) fn after(timeout: Option<Duration>) -> Self {
-        Self(timeout.and_then(|timeout| Instant::now().checked_add(timeout)))
+        Self {
+            time: timeout.and_then(|timeout| Instant::now().checked_add(timeout)),
+            cancellation: None,
+        }
     }
 
-    pub(crate) fn remaining(self) -> Option<Duration> {
-        self.0
+    /// The same cancellation, for work that has no time limit.
+    pub(crate) fn without_time(&self) -> Self {
+        Self {
+            time: None,
+            ..self.clone()
+        }
+    }
+
+    pub(crate) fn remaining(&self) -> Option<Duration> {
+        self.time
             .map(|deadline| deadline.saturating_duration_since(Instant::now()))
     }
 
-    pub(crate) async fn bound<T>(self, work: BoxFuture<'_, Result<T>>) -> Result<T> {
-        let Some(deadline) = self.0 else {
-            return work.await;
+    pub(crate) fn check_cancelled(&self) -> Result<()> {
+        match &self.cancellation {
+            Some(cancellation) if cancellation.is_asked() => Err(cancelled()),
+            _ => Ok(()),
+        }
+    }
+
+    /// Runs work that may be dropped at any point.
+    pub(crate) fn bound<'a, T: 'a>(
+        &self,
+        work: BoxFuture<'a, Result<T>>,
+    ) -> BoxFuture<'a, Result<T>> {
+        let work = match self.time {
+            Some(time) => tokio::time::timeout_at(time, DEADLINE.scope(time, work))
+                .map(|bounded| bounded.map_err(|_| timed_out())?)
+                .boxed(),
+            None => work,
         };
-        let bounded = tokio::time::timeout_at(deadline, DEADLINE.scope(deadline, work));
-        bounded.await.map_err(|_| timed_out())?
+        let Some(cancellation) = self.cancellation.clone() else {
+            return work;
+        };
+        let work = CANCELLATION.scope(cancellation.clone(), work);
+        Box::pin(async move {
+            tokio::select! {
+                biased;
+                () = cancellation.asked() => Err(cancelled()),
+                done = work => done,
+            }
+        })
     }
 
     /// Computes rows on the SQL threads. The deadline frees their memory even if the client stops reading,
     /// and answers the client even if they are busy.
-    pub(crate) fn stream(self, mut rows: Rows) -> Rows {
+    pub(crate) fn stream(&self, mut rows: Rows) -> Rows {
         let schema = Arc::clone(rows.schema());
         let (sender, receiver) = mpsc::channel(1);
         let forward = async move {
@@ -155,14 +200,14 @@ impl Deadline {
             }
             Ok(())
         };
-        let task = spawn(self.bound(forward.boxed()).boxed());
-        let batches =
-            stream::try_unfold((receiver, task), move |(mut receiver, task)| async move {
-                match self.bound(receiver.recv().map(Ok).boxed()).await? {
-                    Some(batch) => Ok(Some((batch, (receiver, task)))),
-                    None => task.await.map(|()| None),
-                }
-            });
+        let task = spawn(self.bound(forward.boxed()));
+        let first = (self.clone(), receiver, task);
+        let batches = stream::try_unfold(first, |(deadline, mut receiver, task)| async move {
+            match deadline.bound(receiver.recv().map(Ok).boxed()).await? {
+                Some(batch) => Ok(Some((batch, (deadline, receiver, task)))),
+                None => task.await.map(|()| None),
+            }
+        });
         Rows::new(schema, batches)
     }
 }

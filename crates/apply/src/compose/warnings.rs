@@ -75,7 +75,7 @@ pub(super) fn of_batch(
                 "a delete has the sequence of its row but other values, so it was taken for an update's old image and \
                 the row was kept; if such columns describe the event, add them to `except_column_list`"
             }
-            Some(InputOrder::Unordered) => {
+            Some(InputOrder::Unordered | InputOrder::Seed) => {
                 "different events have the same key and sequence, and are in one batch without an order or include a \
                 delete with other values, so a fixed rule decided the winner; `sequence_by` should be unique within a key"
             }

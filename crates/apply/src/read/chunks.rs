@@ -13,7 +13,7 @@ use tidegate_change::key::CanonicalKeys;
 use tidegate_change::sequence::SequenceEncoder;
 use tidegate_change::source::InvalidEvent;
 use tidegate_change::spec::{OnUnrepresentable, TableLayout};
-use tidegate_decode::{Chunk, Chunks, DecodePlan, Input};
+use tidegate_decode::{Chunk, Chunks, DecodePlan, Findings, Input};
 use tidegate_decode::{NamedInput, open_part, open_rows};
 use tidegate_merge::EventKind;
 use tidegate_privacy::guard::{Guard, ValidChanges, VersionSample, VersionSampler};
@@ -84,9 +84,13 @@ pub(crate) fn prepare(
         false => layout.ok().filter(|own| own.sequence_type.is_some()),
     };
     // Conditions that do not compile are reported when the columns are settled.
-    let classifier = known
-        .as_ref()
-        .and_then(|layout| Classifier::new(&spec.resolved.spec, layout).ok());
+    let classifier = if spec.is_seed {
+        let seed = super::seed::reading_spec(&spec.resolved)?;
+        Some(Classifier::new(&seed.spec, &seed.layout()?)?)
+    } else {
+        let compile = |layout| Classifier::new(&spec.resolved.spec, layout).ok();
+        known.as_ref().and_then(compile)
+    };
     let Some((layout, classifier)) = known.zip(classifier) else {
         return Ok((plan, None));
     };
@@ -186,7 +190,11 @@ pub(crate) fn decode(
     spec: &ReadSpec,
     guard: Option<&Guard>,
 ) -> Result<Decoded> {
-    let decoded = plan.decode(&chunk.chunk)?;
+    let mut decoded = plan.decode(&chunk.chunk)?;
+    if spec.is_seed {
+        // The table already has a seed's columns, and learns nothing about its source from them.
+        decoded.findings = Findings::default();
+    }
     // Positions of another type than the table's are not classified: settling upgrades the type, or rejects them.
     let is_derived =
         spec.resolved.spec.sequence_by.is_none() && spec.resolved.sequence_type.is_some();

@@ -20,6 +20,7 @@ mod mismatch;
 pub(crate) mod order;
 pub(crate) mod privacy;
 pub(crate) mod scope;
+mod seed;
 pub(crate) mod settle;
 pub(crate) mod snapshot;
 mod source_changes;

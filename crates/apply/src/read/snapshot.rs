@@ -5,6 +5,7 @@ use std::sync::Arc;
 use arrow::array::new_null_array;
 use serde::{Deserialize, Serialize};
 use tidegate_change::sequence::{SequenceBytes, SequenceEncoder};
+use tidegate_change::source::InputOrder;
 use tidegate_change::spec::{AbsentFields, ResolvedSpec, SourceFormat, TableLayout, TableMode};
 use tidegate_change::{Code, Error, Result, Snapshot, Warning, WarningCode, json};
 use tidegate_decode::{Chunks, DecodePlan};
@@ -71,7 +72,10 @@ impl ReadSpec {
     /// `OUT_OF_ORDER_SNAPSHOT_VERSION`, and the errors of [`Snapshot::check`].
     pub fn for_batch(mut self, work: &Work) -> Result<Self> {
         let (spec, snapshot) = (&work.resolved.spec, work.source_snapshot.as_ref());
-        Snapshot::check(snapshot, spec)?;
+        self.is_seed = work.input_order == InputOrder::Seed;
+        if !self.is_seed {
+            Snapshot::check(snapshot, spec)?;
+        }
         let progress: Progress = work.snapshot.domain(progress::PROGRESS)?;
         self.latest_time = progress.times.latest;
         if let Some(snapshot) = snapshot.filter(|_| spec.mode == TableMode::Snapshot) {
@@ -109,6 +113,9 @@ pub(super) fn decode_plan(
     sources: usize,
     open: impl Fn(&DecodePlan, usize) -> Result<Chunks>,
 ) -> Result<DecodePlan> {
+    if spec.is_seed {
+        return DecodePlan::new(&super::seed::reading_spec(&spec.resolved)?);
+    }
     if spec.snapshot.is_none() {
         return DecodePlan::new(&spec.resolved);
     }

@@ -42,6 +42,9 @@ pub struct ReadSpec {
     pub(crate) is_unwritten: bool,
     /// Set if the sources are a complete snapshot.
     pub snapshot: Option<super::snapshot::SnapshotRead>,
+    /// Whether the sources are a [seed](InputOrder::Seed).
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_seed: bool,
     /// The number of source columns before this batch; None in the first batch.
     #[serde(default)]
     pub(crate) established: Option<usize>,
@@ -211,6 +214,7 @@ impl ReadSpec {
             resolved,
             first,
             snapshot: None,
+            is_seed: false,
             round: 0,
             latest_time: None,
             evolved: false,

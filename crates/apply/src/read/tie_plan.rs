@@ -43,9 +43,10 @@ pub(super) fn input_order(work: &Work) -> Option<InputOrder> {
     let is_load = spec.source.format == SourceFormat::Dms
         && !work.sources.is_empty()
         && work.sources.iter().all(|own| is_load_file(&own.name));
-    uses_order.then_some(match is_load {
-        true => InputOrder::Overtaken,
-        false => work.input_order,
+    uses_order.then_some(match work.input_order {
+        InputOrder::Seed => InputOrder::Unordered,
+        _ if is_load => InputOrder::Overtaken,
+        order => order,
     })
 }
 

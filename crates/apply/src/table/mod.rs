@@ -57,6 +57,8 @@ pub(crate) struct TableView {
     pub progress: Progress,
     /// Hidden state before the batch.
     pub states: StateManifest,
+    /// Computes the generated columns of every row that is written.
+    pub generated: tidegate_expression::GeneratedColumns,
     /// The index before the batch.
     pub index: Index,
     /// The key ranges before the batch.
@@ -129,6 +131,7 @@ impl TableView {
         let now_ms = reached.map_or(attempt.now_ms, |reached| reached.max(attempt.now_ms));
         let cutoff = retention.map(|ms| now_ms.saturating_sub(ms));
         Ok(Self {
+            generated: tidegate_expression::GeneratedColumns::new(&resolved.spec, &layout)?,
             file_schema: layout.file_schema(),
             encoder: SequenceEncoder::new(&sequence)?,
             purged_before_ms: cutoff.max(progress.purged_before_ms),

@@ -120,6 +120,10 @@ fn check_fixed(old: &TableSpec, new: &TableSpec) -> Result<()> {
         ),
         ("partition_by", old.partition_by != new.partition_by),
         ("event_time", old.event_time != new.event_time),
+        (
+            "a generated column",
+            old.generated_columns().ne(new.generated_columns()),
+        ),
     ];
     match fixed.iter().find(|(_, changed)| *changed) {
         Some((field, _)) => Err(refused(old, &format!("{field} cannot change"))),

@@ -10,6 +10,9 @@ use super::{
 };
 use crate::{Code, Error, Result, types};
 
+/// What [`TableSpec::pinned_by`] reports for a column from which another is computed.
+pub(super) const GENERATED_COLUMN: &str = "a generated column";
+
 /// Marks a column of a history table that the source no longer has. A number may follow.
 pub const RETIRED: &str = "__dropped";
 
@@ -102,7 +105,7 @@ impl TableSpec {
         if to.is_none() {
             self.source.metadata_columns.retain(|_, name| name != from);
         }
-        for property in ["comment", "comparesAs", "notNull", "sqlType"] {
+        for property in ["comment", "comparesAs", "generated", "notNull", "sqlType"] {
             let value = self.properties.remove(&format!("column.{from}.{property}"));
             let key = to.map(|to| format!("column.{to}.{property}"));
             self.properties.extend(key.zip(value));
@@ -135,6 +138,11 @@ impl TableSpec {
             ("event_time", is(&self.event_time)),
             ("apply_as_deletes", reads(&self.apply_as_deletes)),
             ("apply_as_truncates", reads(&self.apply_as_truncates)),
+            (
+                GENERATED_COLUMN,
+                self.generated_columns()
+                    .any(|(_, expression)| is_in(expression)),
+            ),
             (
                 "expectations",
                 self.expectations.iter().any(|rule| is_in(&rule.expect)),

@@ -123,6 +123,8 @@ pub enum ColumnRole {
         /// Whether a NULL keeps the stored value.
         ignore_null: bool,
     },
+    /// A value that no event sets. The merge leaves it NULL, and it is computed when the row is written.
+    Generated,
 }
 
 /// A visible column of the table.
@@ -269,6 +271,7 @@ impl ResolvedSpec {
                 let name = resolved.column.name.clone();
                 let role = match spec.keys.iter().position(|key| *key == name) {
                     Some(position) => ColumnRole::Key(position),
+                    None if spec.generation(&name).is_some() => ColumnRole::Generated,
                     None => ColumnRole::Payload {
                         ignore_null: spec.ignore_null_updates.covers(&name),
                     },

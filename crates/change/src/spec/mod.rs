@@ -9,6 +9,7 @@ mod column_changes;
 pub mod documents;
 mod duration;
 mod expectations;
+mod generated;
 pub mod layout;
 mod options;
 mod parse;

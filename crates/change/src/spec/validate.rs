@@ -46,6 +46,7 @@ impl TableSpec {
         self.check_change_options()?;
         self.check_update_list()?;
         self.check_expectations()?;
+        self.check_generated()?;
         self.check_masks()?;
         self.check_iceberg()?;
         self.check_cluster_by()?;

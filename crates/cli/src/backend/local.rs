@@ -252,6 +252,7 @@ fn apply_options(options: SubmitOptions) -> Result<ApplyOptions> {
             .map(FileFormat::from_word)
             .transpose()?,
         force: options.force,
+        new_files: options.new_files,
         dry_run: options.dry_run,
         ..ApplyOptions::default()
     })

@@ -36,10 +36,13 @@ pub(crate) struct Arguments {
     /// Apply the input even if it was applied before.
     #[arg(long)]
     pub(crate) force: bool,
+    /// If the batch id was applied before with this option, apply only the files that are new or changed.
+    #[arg(long, requires = "batch_id")]
+    pub(crate) new_files: bool,
     /// Report the result without committing it.
     #[arg(long)]
     pub(crate) dry_run: bool,
-    /// Return as soon as the cluster accepts the batch, with its job id if it has one.
+    /// Return as soon as the cluster accepts the batch, with its job id.
     #[arg(long, conflicts_with = "dry_run")]
     pub(crate) no_wait: bool,
     /// Stop waiting after this time, such as 30s or 5m; the batch continues.
@@ -80,6 +83,7 @@ pub(crate) async fn run(context: &Context, arguments: Arguments) -> Result<()> {
             format: arguments.format,
             offsets: BTreeMap::new(),
             force: arguments.force,
+            new_files: arguments.new_files,
             dry_run: arguments.dry_run,
         },
         table: arguments.table,

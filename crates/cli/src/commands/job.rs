@@ -90,6 +90,8 @@ struct JobLine {
     job_id: String,
     table: String,
     kind: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    statement: Option<String>,
     state: &'static str,
     batch_id: Option<String>,
     node_id: Value,
@@ -124,6 +126,7 @@ impl JobLine {
             job_id: job.job_id.clone(),
             table: job.table.clone(),
             kind: job.kind.clone(),
+            statement: Some(job.statement.clone()).filter(|text| !text.is_empty()),
             state: job_state_word(job.state()),
             batch_id: Some(job.batch_id.clone()).filter(|id| !id.is_empty()),
             node_id: job.node_id.into(),

@@ -24,6 +24,7 @@ pub(crate) mod recovery;
 pub(crate) mod reference;
 pub(crate) mod rejects;
 mod scratch;
+pub(crate) mod seed;
 pub(crate) mod serve;
 mod sources;
 #[cfg(feature = "full")]

@@ -9,7 +9,7 @@ use rustyline::error::ReadlineError;
 use tidegate_change::clock::SystemRandom;
 use tidegate_change::quoting::shell_word;
 use tidegate_change::{Code, Error, Random, Result};
-use tidegate_client::{Client, SqlOutput, SqlTicket};
+use tidegate_client::{Client, SqlOutput, SqlTicket, write_job_id};
 use tidegate_query::Rows;
 use tidegate_query::output::OutputFormat;
 use tidegate_sql::{
@@ -37,6 +37,9 @@ pub(crate) struct Arguments {
     /// List what the script uses that is not supported, and write nothing.
     #[arg(long)]
     check: bool,
+    /// Makes a retry safe: with the same id, it joins each running write, and skips those that have succeeded.
+    #[arg(long, value_name = "ID", conflicts_with = "check")]
+    retry_id: Option<String>,
 }
 
 fn parameter(text: &str) -> Result<(String, String), &'static str> {
@@ -69,14 +72,14 @@ pub(crate) async fn run(context: &Context, arguments: Arguments) -> Result<()> {
         }
         (Some(text), _) => vec![ScriptFile { name: None, text }],
         (None, paths) if !paths.is_empty() => read_files(&paths)?,
-        _ if std::io::stdin().is_terminal() && !arguments.check => {
+        _ if std::io::stdin().is_terminal() && !arguments.check && arguments.retry_id.is_none() => {
             return prompt(context, session).await;
         }
         _ => read_files(&["-".into()])?,
     };
     match arguments.check {
         true => check(context, files, session.as_deref()).await,
-        false => run_script(context, files, &mut session).await,
+        false => run_script(context, files, &mut session, arguments.retry_id.as_deref()).await,
     }
 }
 
@@ -96,6 +99,15 @@ fn read_files(arguments: &[PathBuf]) -> Result<Vec<ScriptFile>> {
         }
     }
     let read = |path: &PathBuf| {
+        if path
+            .extension()
+            .is_some_and(|own| own.eq_ignore_ascii_case("ipynb"))
+        {
+            let message = format!("{}: Jupyter notebooks are not supported", path.display());
+            return Err(Error::new(Code::Unsupported, message).with_hint(
+                "export the notebook from Databricks as a source file, and run that .sql file",
+            ));
+        }
         Ok(ScriptFile {
             name: (paths.len() > 1).then(|| path.display().to_string()),
             text: read_text(path)?,
@@ -185,9 +197,7 @@ pub(crate) async fn query(context: &Context, sql: String) -> Result<Rows> {
     };
     let ticket = SqlTicket {
         sql,
-        line_offset: 0,
-        session: None,
-        id: None,
+        ..SqlTicket::default()
     };
     Ok(Box::pin(runner.run(&ticket)).await?.rows)
 }
@@ -196,6 +206,7 @@ async fn run_script(
     context: &Context,
     files: Vec<ScriptFile>,
     session: &mut Option<String>,
+    retry_id: Option<&str>,
 ) -> Result<()> {
     let ParsedScript { parts, warnings } = split(files, session.as_deref()).await?;
     warnings.iter().for_each(|warning| context.say(warning));
@@ -218,8 +229,13 @@ async fn run_script(
             context.open_options(),
         )?),
     };
+    let mut writes = 0;
     for part in parts {
+        writes += usize::from(part.writes);
         let ticket = SqlTicket {
+            retry_id: retry_id
+                .filter(|_| part.writes)
+                .map(|id| write_job_id(id, writes)),
             sql: part.sql.clone(),
             line_offset: part.line_offset,
             session: session.clone(),
@@ -270,7 +286,7 @@ async fn prompt(context: &Context, mut session: Option<String>) -> Result<()> {
             editor.add_history_entry(input.trim_end()).map_err(failed)?;
             let text = std::mem::take(&mut input);
             let files = vec![ScriptFile { name: None, text }];
-            if let Err(error) = run_script(context, files, &mut session).await {
+            if let Err(error) = run_script(context, files, &mut session, None).await {
                 let error = crate::suggestion::with_nearest_table(context, error).await;
                 failure::report(&error, Role::Query);
             }

@@ -16,6 +16,7 @@ use tidegate_server::{HistoryLine, with_column_change};
 
 use super::privacy::hide;
 use super::{connect, sources, warnings};
+use crate::commands::seed;
 use crate::context::Context;
 use crate::edition;
 use crate::render;
@@ -26,6 +27,8 @@ use crate::text_file::read_text;
 pub(crate) enum Noun {
     /// Create a table from a spec.
     Create(CreateArguments),
+    /// Start a keyed table from the rows or row versions of a Delta table or a query.
+    Seed(seed::Arguments),
     /// List the tables.
     List,
     /// Show a table's version, watermark, size, warnings and spec.
@@ -313,9 +316,12 @@ async fn alter(context: &Context, arguments: &AlterArguments) -> Result<Option<T
 
 pub(crate) async fn run(context: &Context, noun: Noun) -> Result<()> {
     let backend = match noun {
-        Noun::List | Noun::Describe(_) | Noun::History(_) | Noun::Connect(_) | Noun::Sources(_) => {
-            context.backend()
-        }
+        Noun::List
+        | Noun::Seed(_)
+        | Noun::Describe(_)
+        | Noun::History(_)
+        | Noun::Connect(_)
+        | Noun::Sources(_) => context.backend(),
         _ => context.writing_backend()?,
     };
     let (table, version) = match noun {
@@ -355,6 +361,7 @@ pub(crate) async fn run(context: &Context, noun: Noun) -> Result<()> {
             let forgotten = backend.forget_sources(&table, &names).await?;
             return sources::print_forgotten(context, &names, &forgotten);
         }
+        Noun::Seed(arguments) => return seed::run(context, &arguments).await,
         Noun::Connect(arguments) => return connect::run(context, &arguments).await,
         Noun::List => {
             let tables = backend.list_tables().await?;

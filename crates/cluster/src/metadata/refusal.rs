@@ -113,6 +113,11 @@ impl Refusal {
         if matches!(&self, Self::Limit { what } if what == producers::LIMIT_SUBJECT) {
             return Error::new(self.code(), message).with_hint(producers::limit_hint(table));
         }
+        if matches!(self, Self::BatchMismatch { .. }) {
+            return Error::new(self.code(), message).with_hint(
+                "apply only what is new, under another id; a batch with `new_files` from its first run can take late files",
+            );
+        }
         if !matches!(self, Self::Quarantined { .. }) {
             return Error::new(self.code(), message);
         }

@@ -46,6 +46,8 @@ named_enum! {
         Branches = "tidegate.branches",
         /// Checksums of the files applied to an append table.
         Files = "tidegate.files",
+        /// For each batch id that applies only new files, its latest round and the list of its files.
+        Loads = "tidegate.loads.",
         /// The former columns and declarations that still identify an append table's records.
         FormerColumns = "tidegate.former_columns",
         /// The source's schema changes that late rows may predate.
@@ -97,6 +99,7 @@ impl Domain {
             Self::Passing         => (Restore::Rewound, Replace::Reset,     Branch::Updated,  Files::No,  Erase::Kept,    Values::No),
             Self::Branches        => (Restore::Kept,    Replace::Kept,      Branch::Updated,  Files::No,  Erase::Kept,    Values::No),
             Self::Files           => (Restore::Rewound, Replace::Reset,     Branch::Updated,  Files::No,  Erase::Kept,    Values::Hashes),
+            Self::Loads           => (Restore::Rewound, Replace::Reset,     Branch::Updated,  Files::No,  Erase::Kept,    Values::No),
             Self::FormerColumns   => (Restore::Rewound, Replace::Reset,     Branch::Updated,  Files::No,  Erase::Kept,    Values::No),
             Self::SourceDdl       => (Restore::Rewound, Replace::Reset,     Branch::Updated,  Files::No,  Erase::Kept,    Values::Sequences),
             Self::Truncated       => (Restore::Rewound, Replace::Reset,     Branch::Updated,  Files::No,  Erase::Kept,    Values::No),
@@ -171,7 +174,7 @@ impl Domain {
     pub(super) fn has_shards(self) -> bool {
         matches!(
             self,
-            Self::Rejects | Self::Batches | Self::Producers | Self::Files
+            Self::Rejects | Self::Batches | Self::Producers | Self::Files | Self::Loads
         )
     }
 }

@@ -12,7 +12,7 @@ use tidegate_cluster::coordinator::ViewCounts;
 use tidegate_cluster::format::Feature;
 use tidegate_cluster::metadata::limits::SOURCE_BYTES_MAX;
 use tidegate_cluster::metadata::{BatchKey, OffsetRange, ProducerSequence, TableId};
-use tidegate_cluster::{BatchRequest, Cancellation, Workers};
+use tidegate_cluster::{BatchRequest, Workers};
 use tidegate_decode::FileFormat;
 
 use crate::completeness::{FileSelection, require_parts};
@@ -40,6 +40,8 @@ pub struct ApplyOptions {
     pub scope_dialect: Dialect,
     /// Apply again what was applied before.
     pub force: bool,
+    /// If the batch id has committed, apply the files that it lacked.
+    pub new_files: bool,
     /// Execute and count, but commit nothing.
     pub dry_run: bool,
     /// What the order of the events means.
@@ -175,6 +177,11 @@ impl Embedded {
     pub fn identify(&self, mut submission: Submission) -> BoxFuture<'_, Result<IdentifiedBatch>> {
         Box::pin(async move {
             check_options(&submission.options, &submission.offsets)?;
+            if std::mem::take(&mut submission.options.new_files)
+                && Feature::NEW_FILES.is_in(self.member().protocol())
+            {
+                return Box::pin(super::loads::identify_round(self, submission)).await;
+            }
             // With a scope, each part can be a snapshot of its own.
             let snapshot = submission.options.snapshot.as_ref();
             if snapshot.is_some_and(|own| own.scope.is_none()) {
@@ -233,7 +240,7 @@ impl Embedded {
                 dry_run: submission.options.dry_run,
                 view_counts: submission.options.view_counts,
                 observer: submission.options.observer,
-                cancellation: Cancellation::default(),
+                cancellation: self.coordinator.context().statement_cancellation(),
                 arrival: Some(self.member().with_state(|state| state.last_applied)),
                 editor: None,
                 replacement: None,
@@ -357,7 +364,12 @@ pub fn check_options(
 ) -> Result<()> {
     check_offsets(offsets)?;
     check_sequence(options)?;
+    let is_plain = options.sequence.is_none() && options.snapshot.is_none() && offsets.is_empty();
     let message = match options.named_id() {
+        None if options.new_files => "new_files needs a batch id",
+        Some(_) if options.new_files && !is_plain => {
+            "new_files cannot be used with a snapshot, a sequence or offsets"
+        }
         Some(_) if options.force => {
             "force cannot be used with a batch id, because it generates a new one"
         }

@@ -78,7 +78,7 @@ impl Entrance {
 
     /// Completes when the entrance is closed.
     pub(crate) async fn closed(&self) {
-        drop(self.closed.guard(pending::<Result<()>>()).await);
+        self.closed.asked().await;
     }
 
     /// Returns the queue of a table, and removes the queues that no batch uses.

@@ -5,11 +5,13 @@ pub mod checkpoints;
 pub(crate) mod columns;
 mod entrance;
 pub(crate) mod host_node;
+mod loads;
 pub mod origin;
 mod paced;
 pub(crate) mod recovery;
 mod replay;
 mod retry;
+pub mod seeds;
 pub(crate) mod sink;
 pub mod statements;
 #[cfg(test)]
@@ -345,8 +347,7 @@ impl Embedded {
     /// `TABLE_EXISTS`, `INVALID_LOCATION`, or what is wrong with the spec.
     pub fn create_table(&self, spec: TableSpec) -> BoxFuture<'_, Result<TableVersion>> {
         Box::pin(async move {
-            check_conditions(&spec)?;
-            tidegate_apply::check_supported(&spec)?;
+            statements::check_spec(self, &spec)?;
             let location = self.entry_files.new_table_location(&spec).await?;
             let name = spec.name.clone();
             let version = Box::pin(self.create_with_erased_keys(spec, &location)).await?;

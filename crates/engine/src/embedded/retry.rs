@@ -59,20 +59,26 @@ impl Embedded {
         })
     }
 
+    /// The input digest of the batch with this id, if the table still knows one.
+    pub(super) async fn committed_digest(
+        &self,
+        table: &str,
+        id: &BatchId,
+    ) -> Result<Option<Digest>> {
+        let (_, state) = self.cluster().known_table_named(table).await?;
+        if let Some(mark) = state.marks.iter().rev().find(|mark| mark.id == *id) {
+            return Ok(Some(mark.input_digest));
+        }
+        let batch = self.coordinator.committed_batch(table, id).await?;
+        Ok(batch.map(|batch| batch.digest))
+    }
+
     /// Whether a committed batch cannot be compared with a retry, because the key of its digest is lost.
     ///
     /// # Errors
     /// `TABLE_NOT_FOUND`, or a storage error.
     pub async fn has_lost_digest(&self, table: &str, id: &BatchId) -> Result<bool> {
-        let (_, state) = self.cluster().known_table_named(table).await?;
-        let digest = match state.marks.iter().rev().find(|mark| mark.id == *id) {
-            Some(mark) => Some(mark.input_digest),
-            None => self
-                .coordinator
-                .committed_batch(table, id)
-                .await?
-                .map(|batch| batch.digest),
-        };
+        let digest = self.committed_digest(table, id).await?;
         let Some(digest) =
             digest.filter(|digest| digest.to_hex().starts_with(DigestKeys::HEX_PREFIX))
         else {

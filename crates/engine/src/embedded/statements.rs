@@ -8,6 +8,7 @@ use tempfile::TempDir;
 use tidegate_apply::SourceFile;
 use tidegate_apply::edit::RowEditor;
 use tidegate_change::{BatchResult, Digest, Error, Result, TableSpec};
+use tidegate_cluster::format::Feature;
 use tidegate_cluster::metadata::Passage;
 
 use crate::embedded::apply::{ApplyOptions, IdentifiedBatch, Submission};
@@ -39,7 +40,9 @@ impl Embedded {
     /// Those of the editor, and those of [`Self::apply`].
     pub fn edit<'a>(&'a self, table: &'a str, edit: Edit) -> BoxFuture<'a, Result<BatchResult>> {
         Box::pin(async move {
-            edit.editor.replacement().map_or(Ok(()), check_spec)?;
+            if let Some(spec) = edit.editor.replacement() {
+                check_spec(self, spec)?;
+            }
             self.run(&self.batch_of(table, edit).await?).await
         })
     }
@@ -64,7 +67,7 @@ impl Embedded {
         Box::pin(async move {
             let spec = edit.editor.replacement().cloned();
             let spec = spec.ok_or_else(|| Error::internal("the statement defines no table"))?;
-            check_spec(&spec)?;
+            check_spec(self, &spec)?;
             let location = self.entry_files.new_table_location(&spec).await?;
             let unborn = self
                 .coordinator
@@ -147,7 +150,10 @@ impl Embedded {
     }
 }
 
-fn check_spec(spec: &TableSpec) -> Result<()> {
+pub(super) fn check_spec(tables: &Embedded, spec: &TableSpec) -> Result<()> {
+    if spec.generated_columns().next().is_some() {
+        Feature::DIMENSIONS.require(tables.member().protocol())?;
+    }
     check_conditions(spec)?;
     tidegate_apply::check_supported(spec)?;
     spec.validate()

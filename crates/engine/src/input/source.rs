@@ -357,7 +357,7 @@ pub(super) async fn object_files(
 }
 
 /// The digest of files, computed on this thread.
-fn digest_of(files: &[SourceFile], is_stopped: &dyn Fn() -> bool) -> Result<Digest> {
+pub(crate) fn digest_of(files: &[SourceFile], is_stopped: &dyn Fn() -> bool) -> Result<Digest> {
     let mut digest = InputDigest::default();
     let mut buffer = vec![0; READ_BYTES];
     for file in files {

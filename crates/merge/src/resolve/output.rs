@@ -66,6 +66,9 @@ impl Gatherer<'_> {
         for column in &self.rules.layout.columns {
             match column.role {
                 ColumnRole::Key(at) => columns.push(self.key(at, &places)?),
+                ColumnRole::Generated => {
+                    columns.push(new_null_array(&column.data_type, groups.len()));
+                }
                 ColumnRole::Payload { .. } => {
                     let own = self
                         .rules

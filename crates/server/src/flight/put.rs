@@ -114,7 +114,13 @@ impl Put {
         conclude_with_batch(&caller, &record);
         let batch_id = record.batch_id.0.clone();
         let repeated = matches!(record.status(), BatchStatus::Succeeded(result) if result.repeated);
-        self.tell(PutAnswer::Taken { batch_id, repeated }).await;
+        let job_id = tidegate_rpc::job::batch_job_id(&record.table, &batch_id);
+        self.tell(PutAnswer::Taken {
+            batch_id,
+            job_id,
+            repeated,
+        })
+        .await;
         let result = Box::pin(self.follow(&record));
         let result = self
             .serving
@@ -327,6 +333,7 @@ fn options_of(request: &PutRequest) -> ApplyOptions {
         logical_time_ms: request.logical_time_ms,
         snapshot: request.snapshot.clone(),
         force: request.force,
+        new_files: request.new_files,
         dry_run: request.dry_run,
         ..ApplyOptions::default()
     }

@@ -38,7 +38,8 @@ pub(super) async fn list(
     let serving = site.serving()?;
     let is_listed = |job: &&Arc<Job>| {
         let table = &job.request.table_name;
-        query.table.as_ref().is_none_or(|only| only == table)
+        job.is_listed()
+            && query.table.as_ref().is_none_or(|only| only == table)
             && caller.allows(Permission::Inspect(table))
     };
     let jobs: Vec<_> = serving.embedded.member().with_state(|state| {
@@ -76,6 +77,7 @@ async fn view(serving: &Serving, caller: &Caller, job: &Job) -> Value {
         "job_id": summary.job_id,
         "table": summary.table,
         "kind": summary.kind,
+        "statement": job.statement_keywords(),
         "state": tidegate_rpc::job::state_word(summary.state()),
         "batch_id": Some(&summary.batch_id).filter(|id| !id.is_empty()),
         "node_id": summary.node_id.map(|id| id.to_string()),

@@ -114,8 +114,14 @@ impl Listed {
         serving: &Serving,
         asked: &v1::SubmitBatchRequest,
     ) -> Result<Submission> {
+        // Each round has a digest of its own.
+        let input_digest = if asked.new_files {
+            Digest::of(&[])
+        } else {
+            self.digest(serving, &asked.table).await?
+        };
         Ok(Submission {
-            input_digest: self.digest(serving, &asked.table).await?,
+            input_digest,
             table: asked.table.clone(),
             sources: self.sources,
             offsets: offsets_of(asked),
@@ -142,6 +148,7 @@ fn options_of(asked: &v1::SubmitBatchRequest) -> ApplyOptions {
         logical_time_ms: asked.logical_time.as_ref().map(timestamp_ms),
         snapshot: asked.snapshot.clone().map(snapshot),
         force: asked.force,
+        new_files: asked.new_files,
         dry_run: asked.dry_run,
         ..ApplyOptions::default()
     }
@@ -202,6 +209,7 @@ pub(crate) async fn accept(
         }
     };
     check_options(&options_of(&asked), &offsets_of(&asked))?;
+    asked.new_files &= Feature::NEW_FILES.is_in(embedded.member().protocol());
     if asked.dry_run {
         return run_directly(serving, &asked, listed).await;
     }
@@ -210,8 +218,8 @@ pub(crate) async fn accept(
     let fingerprint = listed.fingerprint(&table, &asked);
     let named_id = options_of(&asked).named_id();
     let is_committed = match &named_id {
-        Some(id) => is_committed(serving, &asked, id, fingerprint).await?,
-        None => false,
+        Some(id) if !asked.new_files => is_committed(serving, &asked, id, fingerprint).await?,
+        _ => false,
     };
     if named_id.is_some() {
         // The id has not expired, and the batches that pass the job must not expire it.
@@ -236,7 +244,9 @@ pub(crate) async fn accept(
     if is_compared_here || is_uploading || work.len() > WORK_BYTES_MAX {
         return run_directly(serving, &asked, listed).await;
     }
-    if let Some(result) = earlier_result(serving, fingerprint, is_committed).await? {
+    if !asked.new_files
+        && let Some(result) = earlier_result(serving, fingerprint, is_committed).await?
+    {
         return Ok(Submitted::succeeded(&result.into_repeated()));
     }
     let request = JobRequest {
@@ -329,7 +339,7 @@ async fn run_directly(
 ) -> Result<Submitted> {
     let submission = listed.into_submission(serving, asked).await?;
     Ok(if asked.dry_run {
-        Submitted::succeeded(&batches::dry_run(serving, submission).await?)
+        Submitted::dry_run(&batches::dry_run(serving, submission).await?)
     } else {
         Submitted::Local(batches::submit(serving, submission).await?)
     })
@@ -415,6 +425,12 @@ async fn join_other(
     asked: v1::SubmitBatchRequest,
     job: Arc<Job>,
 ) -> Result<Submitted> {
+    // The other job may lack a file, so this one is the next round.
+    let job = if asked.new_files {
+        status::wait(serving, &job).await?
+    } else {
+        job
+    };
     if job.end.is_some() {
         return accept(serving, asked, None).await;
     }
@@ -451,10 +467,8 @@ async fn join_other(
 /// Lists a job's sources again, and rejects them if they have changed.
 async fn relist(serving: &Serving, job: &Job, asked: &v1::SubmitBatchRequest) -> Result<Listed> {
     let listed = Listed::of(serving, asked).await?;
-    if listed
-        .fingerprints(&job.request.table, asked)
-        .contains(&job.request.fingerprint)
-    {
+    let fingerprints = listed.fingerprints(&job.request.table, asked);
+    if asked.new_files || fingerprints.contains(&job.request.fingerprint) {
         return Ok(listed);
     }
     let message = format!(

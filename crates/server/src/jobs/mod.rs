@@ -117,10 +117,11 @@ fn start(serving: &Serving, job: Arc<Job>, claim: JobRun) {
 }
 
 /// Whether a node should run a job: it is the node's own, or has no live owner. A drained node leaves those to others.
-/// So does a compute node, which may lack the settings with which a metadata node accepted the job.
+/// So does a compute node, which may lack the settings with which a metadata node accepted the job. A statement with a live
+/// owner runs with its call.
 fn is_for(state: &State, job: &Job, node: NodeId) -> bool {
     match job.owner.filter(|owner| state.is_current(owner)) {
-        Some(owner) => owner.node == node,
+        Some(owner) => owner.node == node && !job.is_statement(),
         None => !state.compute.contains(&node) && !leaves_jobs_to_others(state, node),
     }
 }
@@ -154,7 +155,14 @@ pub(crate) async fn supervise(serving: Serving) -> Result<()> {
             job = member.when(next) => job,
             () = records.run_ended() => continue,
         };
-        match serving.embedded.coordinator.jobs.claim_job(&job).await {
+        let registry = &serving.embedded.coordinator.jobs;
+        // No node can continue a statement, so this records its loss.
+        let claimed = if job.is_statement() {
+            registry.cancel_job(job.number).await.map(|_| None)
+        } else {
+            registry.claim_job(&job).await
+        };
+        match claimed {
             Ok(Some(claim)) => {
                 if job.owner != Some(claim.owner) {
                     tracing::info!(

@@ -29,6 +29,8 @@ const JOINED_OUTAGE_WAIT: Duration = Duration::from_secs(10);
 /// The pause between tries to cancel a job that is committing, and their number.
 const CANCEL_PAUSE: Duration = Duration::from_millis(100);
 const CANCEL_TRIES_MAX: u32 = 20;
+/// How long a cancellation waits for a statement to stop, which usually takes a fraction of a second.
+const STATEMENT_STOP_WAIT: Duration = Duration::from_secs(5);
 
 pub(crate) async fn named(serving: &Serving, id: &str) -> Result<Arc<Job>> {
     let state = serving.embedded.cluster().state().await?;
@@ -51,6 +53,7 @@ pub(crate) fn summary(state: &State, job: &Job) -> v1::Job {
         job_id: request.id.clone(),
         table: request.table_name.clone(),
         kind: request.kind.as_str().to_owned(),
+        statement: job.statement_keywords().unwrap_or_default().to_owned(),
         batch_id: request.batch_id.clone().map(|id| id.0).unwrap_or_default(),
         node_id: owner.map(|owner| owner.node.0),
         takeovers_count: job.takeovers,
@@ -114,6 +117,7 @@ pub(crate) async fn describe(
 
 pub(super) async fn result(serving: &Serving, job: &Job) -> Result<Option<Done>> {
     Ok(match job.outcome() {
+        _ if job.is_statement() => None,
         Some(JobOutcome::Succeeded(result)) => stored::decode::<v1::Job>(result)?.result,
         Some(JobOutcome::Failed(JobFailure {
             result: Some(result),
@@ -171,7 +175,7 @@ pub(crate) async fn add_progress(
     metadata: &MetadataMap,
 ) {
     let is_running = summary.state() == v1::JobState::Running;
-    if !is_running && summary.deadline.is_none() {
+    if job.is_statement() || (!is_running && summary.deadline.is_none()) {
         return;
     }
     if let Some(run) = serving.records().run(job.number) {
@@ -314,6 +318,9 @@ pub(crate) async fn cancel(serving: &Serving, job: &Arc<Job>) -> Result<Arc<Job>
             break;
         }
         pause(CANCEL_PAUSE).await;
+    }
+    if job.is_statement() {
+        within(STATEMENT_STOP_WAIT, finished(serving, job)).await;
     }
     coordinator.jobs.job(job.number).await
 }

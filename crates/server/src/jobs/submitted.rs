@@ -4,11 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidegate_change::{BatchResult, Result};
-use tidegate_cluster::metadata::{Job, State};
+use tidegate_cluster::metadata::{Job, JobType, State};
 use tidegate_engine::access::Caller;
 use tidegate_engine::batches::{BatchRecord, BatchStatus};
 use tidegate_engine::runtime::within;
 use tidegate_rpc::batch::{error_message, result_message};
+use tidegate_rpc::job::batch_job_id;
 use tidegate_rpc::v1;
 use tonic::metadata::MetadataMap;
 
@@ -30,7 +31,16 @@ pub(crate) enum Submitted {
 
 impl Submitted {
     pub(crate) fn succeeded(result: &BatchResult) -> Self {
+        Self::ended(result, batch_job_id(&result.table, &result.batch_id.0))
+    }
+
+    pub(crate) fn dry_run(result: &BatchResult) -> Self {
+        Self::ended(result, String::new())
+    }
+
+    fn ended(result: &BatchResult, job_id: String) -> Self {
         Self::Ended(Box::new(v1::Batch {
+            job_id,
             table: result.table.clone(),
             batch_id: result.batch_id.0.clone(),
             state: v1::BatchState::Succeeded.into(),
@@ -126,11 +136,34 @@ pub(crate) fn batch_of(job: v1::Job) -> v1::Batch {
     }
 }
 
+/// A batch without a job as `JobService` reports it.
+pub(crate) fn job_of(batch: v1::Batch) -> v1::Job {
+    let state = match batch.state() {
+        v1::BatchState::Succeeded => v1::JobState::Succeeded,
+        v1::BatchState::Failed => v1::JobState::Failed,
+        v1::BatchState::Cancelled => v1::JobState::Cancelled,
+        _ => v1::JobState::Running,
+    };
+    v1::Job {
+        job_id: batch.job_id,
+        table: batch.table,
+        kind: JobType::Batch.as_str().to_owned(),
+        state: state.into(),
+        batch_id: batch.batch_id,
+        progress: batch.progress,
+        error: batch.error,
+        result: batch.result.map(v1::job::Result::Batch),
+        waiting_for: batch.waiting_for,
+        ..v1::Job::default()
+    }
+}
+
 /// A batch without a job as `BatchService` reports it.
 pub(crate) fn batch_message(record: &BatchRecord, status: &BatchStatus) -> v1::Batch {
     let mut batch = v1::Batch {
         table: record.table.clone(),
         batch_id: record.batch_id.0.clone(),
+        job_id: batch_job_id(&record.table, &record.batch_id.0),
         ..v1::Batch::default()
     };
     match status {

@@ -11,8 +11,8 @@ use tidegate_cluster::metadata::JobOutcome;
 use tidegate_engine::access::Caller;
 use tidegate_engine::batches::{BatchStatus, Runner, unknown};
 use tidegate_engine::monitoring::phase_word;
-use tidegate_rpc::job::WAIT_HEADER;
-use tidegate_rpc::status::{status_of, status_of_field};
+use tidegate_rpc::job::{WAIT_HEADER, batch_job_id};
+use tidegate_rpc::status::{error_of, status_of, status_of_field};
 use tidegate_rpc::v1;
 use tidegate_rpc::v1::batch_service_client::BatchServiceClient;
 use tidegate_rpc::v1::batch_service_server::BatchService;
@@ -193,7 +193,11 @@ impl BatchApi {
     }
 
     /// Cancels the batch's job, and its uploads on every node: one that waits for another would run next.
-    async fn cancel(&self, asked: &v1::CancelBatchRequest, metadata: &MetadataMap) -> Result<()> {
+    pub(super) async fn cancel(
+        &self,
+        asked: &v1::CancelBatchRequest,
+        metadata: &MetadataMap,
+    ) -> Result<()> {
         let (serving, batch) = (&self.serving, BatchId(asked.batch_id.clone()));
         let (id, _) = serving.embedded.cluster().table_named(&asked.table).await?;
         let limit =
@@ -221,6 +225,18 @@ impl BatchApi {
             job
         );
         elsewhere.and(job)
+    }
+
+    /// The status of a batch, wherever it is.
+    pub(super) async fn status(
+        &self,
+        table: &str,
+        batch_id: &str,
+        metadata: &MetadataMap,
+    ) -> Result<v1::Batch> {
+        let found = self.find(table, batch_id, metadata).await?;
+        let batch = self.message(found, metadata).await;
+        batch.map_err(|status| error_of(&status))
     }
 
     async fn message(&self, found: Found, metadata: &MetadataMap) -> Result<v1::Batch, Status> {
@@ -307,6 +323,7 @@ impl OpenBatch {
         v1::Batch {
             table: self.table.clone(),
             batch_id: self.batch_id.clone(),
+            job_id: batch_job_id(&self.table, &self.batch_id),
             state: v1::BatchState::Running.into(),
             progress: Some(v1::BatchProgress {
                 phase: phase.to_owned(),

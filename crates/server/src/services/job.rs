@@ -1,20 +1,30 @@
 //! `JobService`.
 
+use std::pin::pin;
+use std::time::Duration;
+
 use tidegate_change::Result;
 use tidegate_cluster::grpc_methods;
 use tidegate_cluster::metadata::Job;
 use tidegate_engine::access::{Caller, Permission};
+use tidegate_engine::runtime::pause;
+use tidegate_rpc::job::batch_of_job_id;
 use tidegate_rpc::status::status_of;
 use tidegate_rpc::v1;
 use tidegate_rpc::v1::job_service_server::JobService;
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
 
+use super::batch::BatchApi;
 use super::page;
 use crate::jobs::audit::conclude_with_job;
+use crate::jobs::submitted::job_of;
 use crate::jobs::{maintenance, status};
 use crate::serving::Serving;
 use crate::transport::deadline;
+
+/// The time between two looks at an awaited batch that has no job.
+const BATCH_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Jobs over gRPC.
 #[derive(Clone, Debug)]
@@ -43,6 +53,36 @@ impl JobApi {
         Ok(Some(message))
     }
 
+    /// The table and the id of the batch that a job id names, unless a recorded job has that id.
+    fn batch_named<'a>(&self, job_id: &'a str) -> Option<(&'a str, &'a str)> {
+        let member = self.serving.embedded.member();
+        batch_of_job_id(job_id)
+            .filter(|_| member.with_state(|state| state.jobs.named(job_id).is_none()))
+    }
+
+    /// A batch that has no job. If it is running, this waits for its end or for `enough`.
+    async fn batch_job(
+        &self,
+        table: &str,
+        batch_id: &str,
+        metadata: &MetadataMap,
+        enough: impl Future<Output = ()>,
+    ) -> Result<v1::Job> {
+        let batches = BatchApi::new(self.serving.clone());
+        let mut enough = pin!(enough);
+        loop {
+            let batch = Box::pin(batches.status(table, batch_id, metadata)).await?;
+            if batch.state() != v1::BatchState::Running {
+                return Ok(job_of(batch));
+            }
+            tokio::select! {
+                () = pause(BATCH_POLL_INTERVAL) => {}
+                () = &mut enough => return Ok(job_of(batch)),
+                () = self.serving.stopped() => return Ok(job_of(batch)),
+            }
+        }
+    }
+
     async fn list(
         &self,
         caller: &Caller,
@@ -59,7 +99,8 @@ impl JobApi {
         let place = |job: &Job| (job.end.is_none(), job.number.0);
         let is_listed = |job: &Job| {
             let table = &job.request.table_name;
-            (asked.table.is_empty() || asked.table == *table)
+            job.is_listed()
+                && (asked.table.is_empty() || asked.table == *table)
                 && caller.allows(Permission::Inspect(table))
                 && after.is_none_or(|after| place(job) < after)
         };
@@ -129,6 +170,17 @@ impl JobApi {
         let over = deadline::shortly_before(&metadata);
         respond(&metadata, async {
             let caller = Caller::of(&extensions)?;
+            if let Some((table, batch_id)) = self.batch_named(&asked.job_id) {
+                caller.require(Permission::Inspect(table))?;
+                let enough = async {
+                    if asked.wait {
+                        over.await;
+                    }
+                };
+                let job = self.batch_job(table, batch_id, &metadata, enough).await?;
+                return Ok(v1::GetJobResponse { job: Some(job) });
+            }
+
             let mut job = status::named(&self.serving, &asked.job_id).await?;
             caller.require(Permission::Inspect(&job.request.table_name))?;
             if asked.wait {
@@ -164,6 +216,17 @@ impl JobApi {
         let (metadata, extensions, asked) = request.into_parts();
         respond(&metadata, async {
             let caller = Caller::of(&extensions)?;
+            if let Some((table, batch_id)) = self.batch_named(&asked.job_id) {
+                caller.require(Permission::Write(table))?;
+                let batch = v1::CancelBatchRequest {
+                    table: table.to_owned(),
+                    batch_id: batch_id.to_owned(),
+                };
+                Box::pin(BatchApi::new(self.serving.clone()).cancel(&batch, &metadata)).await?;
+                let job = self.batch_job(table, batch_id, &metadata, async {}).await?;
+                return Ok(v1::CancelJobResponse { job: Some(job) });
+            }
+
             let job = status::named(&self.serving, &asked.job_id).await?;
             caller.require(Permission::Maintain(&job.request.table_name))?;
             let job = status::cancel(&self.serving, &job).await?;

@@ -26,10 +26,11 @@ const ALWAYS_ON: [&str; 3] = [
 ];
 
 /// Delta properties for file sizes, statistics and table features, which Tidegate chooses by itself.
-const TUNING: [&str; 13] = [
+const TUNING: [&str; 14] = [
     "delta.autooptimize",
     "delta.checkpoint",
     "delta.dataskipping",
+    "delta.enabledeletionvectors",
     "delta.enableincommittimestamps",
     "delta.feature.",
     "delta.isolationlevel",
@@ -169,6 +170,12 @@ impl TableDefinition {
                     .comment
                     .clone()
                     .map(|comment| (column_comment(&column.name), comment)),
+            );
+            spec.properties.extend(
+                column
+                    .generated
+                    .clone()
+                    .map(|expression| (TableSpec::generated_property(&column.name), expression)),
             );
             spec.properties.extend(
                 column

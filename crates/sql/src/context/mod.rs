@@ -52,6 +52,8 @@ pub(crate) struct Context {
     pub(crate) plans_only: bool,
     /// The batch id and content by which a retried statement commits once.
     pub(crate) retry_key: Option<(String, Digest)>,
+    /// The `work` of the running statement's job, by which a compute node finds that job.
+    pub(crate) job_work: Option<String>,
     /// What `current_user()` returns. A flow keeps the name of its creator.
     pub(crate) user: String,
     /// While a script is checked, the columns of the tables that it would create, by lowercase name.
@@ -98,6 +100,7 @@ impl Engine {
             mirrors: None,
             loads: None,
             retry_key: None,
+            job_work: None,
             plans_only: false,
             assumed: BTreeMap::new(),
             reads_streams_whole: false,
@@ -110,6 +113,16 @@ impl Engine {
 }
 
 impl Context {
+    /// The tables, as a writer whose batches and maintenance stop if the statement is cancelled.
+    pub(crate) async fn writer(&self) -> Result<Arc<Embedded>> {
+        let tables = self.engine.host.writer().await?;
+        let Some(cancellation) = self.deadline.cancellation.clone() else {
+            return Ok(tables);
+        };
+        let context = tables.coordinator.context().for_statement(cancellation);
+        Ok(Arc::new(tables.with_context(context)))
+    }
+
     /// The consistency that the session or the call has chosen, if any.
     pub(crate) fn read_consistency(&self) -> Result<Option<ReadConsistency>> {
         Ok(self.session.read_consistency()?.or(self.consistency))

@@ -70,7 +70,7 @@ pub(super) async fn optimize(
     order: &[String],
 ) -> Result<Outcome> {
     let table = &stored.spec.name;
-    let writer = context.engine.host.writer().await?;
+    let writer = context.writer().await?;
     let is_new_order = clustered(stored, order)?.properties != stored.spec.properties;
     let sorts = is_new_order && !order.is_empty() && stored.spec.keys.is_empty();
     if sorts {
@@ -115,7 +115,7 @@ pub(super) async fn vacuum(
             );
         }
     }
-    let writer = context.engine.host.writer().await?;
+    let writer = context.writer().await?;
     let done = writer.vacuum_retaining(table, dry_run, retain_ms).await?;
     if dry_run {
         let paths: Vec<_> = done.paths.iter().map(|path| json!([path])).collect();

@@ -29,10 +29,7 @@ use maintenance::{cluster_by, optimize, vacuum};
 pub(crate) use schema::drop_schema;
 
 pub(crate) async fn create(context: &Context, statement: CreateTable) -> Result<Outcome> {
-    let (writer, reader) = (
-        context.engine.host.writer().await?,
-        context.engine.host.reader().await?,
-    );
+    let (writer, reader) = (context.writer().await?, context.engine.host.reader().await?);
     let table = context.session.namespace.table(&statement.name, &reader);
     context.caller.require(Permission::Write(&table))?;
     if statement.definition.location.is_some() {
@@ -137,7 +134,9 @@ pub(crate) async fn manage(
         | TableCommand::ClusterBy(_)
         | TableCommand::RenameColumn { .. }
         | TableCommand::DropColumns { .. } => Permission::Write(&table),
-        TableCommand::Optimize { .. } | TableCommand::Vacuum { .. } => Permission::Maintain(&table),
+        TableCommand::Optimize { .. } | TableCommand::Vacuum { .. } | TableCommand::Tune(_) => {
+            Permission::Maintain(&table)
+        }
         TableCommand::Drop { .. }
         | TableCommand::AddPrimaryKey(_)
         | TableCommand::RestoreVersion(_)
@@ -228,6 +227,12 @@ async fn run_command(
                 dry_run,
             )
             .await
+        }
+        TableCommand::Tune(keywords) => {
+            reader.identify(&table)?;
+            Outcome::status(format!(
+                "warning: {keywords} has no effect on table {table}"
+            ))
         }
         TableCommand::RestoreVersion(version) => {
             restore(writer, &table, TableVersion(version)).await

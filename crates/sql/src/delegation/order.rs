@@ -45,6 +45,8 @@ pub(crate) struct DelegatedStatement {
     pub(crate) timeout: Option<Duration>,
     /// The id and the digest of the script.
     pub(crate) retry_key: Option<(String, Digest)>,
+    /// The `work` of its job, which shows whether it must stop.
+    pub(crate) job_work: Option<String>,
     /// The secret with which the written table hashes its masked columns.
     pub(crate) secret: Option<SecretPlace>,
 }

@@ -61,7 +61,7 @@ pub(crate) async fn commit_derived(
     new: Option<NewTable>,
     derivation: Arc<dyn Derivation>,
 ) -> Result<BatchResult> {
-    let writer = context.engine.host.writer().await?;
+    let writer = context.writer().await?;
     let creates = new.as_ref().is_some_and(|new| !new.replaces);
     let edit = Edit {
         // The lineage shows a repeated refresh that nothing is left to do.
@@ -112,12 +112,7 @@ impl RowEditor for DerivedEditor {
         snapshot: &'a Arc<TableSnapshot>,
     ) -> BoxFuture<'a, Result<RowEdits>> {
         let scan = Scan::new(root.clone(), Arc::clone(snapshot));
-        spawn(
-            self.context
-                .deadline
-                .bound(self.clone().plan(scan).boxed())
-                .boxed(),
-        )
+        spawn(self.context.deadline.bound(self.clone().plan(scan).boxed()))
     }
 }
 
@@ -143,7 +138,11 @@ impl DerivedEditor {
             .boxed()
             .await?;
         let pending = Pending {
-            target: Arc::new(Target::of_table(&self.table, scan, self.context.deadline)?),
+            target: Arc::new(Target::of_table(
+                &self.table,
+                scan,
+                self.context.deadline.clone(),
+            )?),
             rows: self.context.deadline.stream(rows),
             deleted,
         };

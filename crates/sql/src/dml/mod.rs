@@ -67,7 +67,7 @@ pub(crate) async fn run(context: &Context, mut statement: Dml) -> Result<Outcome
         context.caller.require(Permission::Read(&table))?;
     }
     check_no_view(&reader, &table)?;
-    let writer = context.engine.host.writer().await?;
+    let writer = context.writer().await?;
     if let DmlKind::Insert { partitions, .. } = &mut statement.kind {
         partitions.is_dynamic |= context.session.overwrites_dynamically();
     }
@@ -234,12 +234,7 @@ impl RowEditor for Editor {
     ) -> BoxFuture<'a, Result<RowEdits>> {
         let scan = Scan::new(root.clone(), Arc::clone(snapshot));
         // In a task of its own, a panic of the planner is an error that closes the attempt.
-        spawn(
-            self.context
-                .deadline
-                .bound(self.clone().plan(scan).boxed())
-                .boxed(),
-        )
+        spawn(self.context.deadline.bound(self.clone().plan(scan).boxed()))
     }
 }
 
@@ -292,7 +287,12 @@ impl Editor {
             // The query reads the table that is replaced, and `scan` is the empty new one.
             (Some(_), _) => {}
         }
-        let mut target = Target::new(&self.table, &self.statement, scan, self.context.deadline)?;
+        let mut target = Target::new(
+            &self.table,
+            &self.statement,
+            scan,
+            self.context.deadline.clone(),
+        )?;
         if let DmlKind::Insert {
             partitions,
             overwrite,
@@ -505,6 +505,7 @@ async fn plan_insert(
             .collect(),
     };
     let assign = |names: &[String], values: Vec<Expr>, rule: FieldMatch| {
+        let names = receiving_columns(target, names, values.len());
         if names.len() != values.len() {
             return Err(invalid(format!(
                 "INSERT expects {} columns, found {}",
@@ -552,9 +553,21 @@ async fn plan_insert(
         if is_by_name {
             names = given.iter().map(|column| column.name.clone()).collect();
         }
+        names = receiving_columns(target, &names, given.len());
         let values = assign(&names, given.into_iter().map(Expr::Column).collect(), rule)?;
         let plan = edits::project(LogicalPlanBuilder::from(source.clone()), values)?;
         Ok((plan, Some((source, names))))
+    }
+}
+
+/// The columns that take so many values. If there are too few values, the generated columns take none.
+fn receiving_columns(target: &Target, names: &[String], values: usize) -> Vec<String> {
+    let mut ordinary = names.to_vec();
+    ordinary.retain(|name| !target.is_generated(name));
+    if ordinary.len() == values {
+        ordinary
+    } else {
+        names.to_vec()
     }
 }
 

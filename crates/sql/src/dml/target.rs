@@ -13,6 +13,7 @@ use tidegate_change::variant::{relabel_all, stored_schema};
 use tidegate_change::{Code, Error, Result, TableSpec, json};
 use tidegate_delta::actions::SPEC_DOMAIN;
 use tidegate_engine::lineage::VIEW_DEFINITION;
+use tidegate_expression::GeneratedColumns;
 use tidegate_query::Scan;
 
 use crate::catalog::spec::{APPEND_ONLY, find_column, is_not_null};
@@ -42,6 +43,7 @@ pub(super) struct Target {
     /// The visible columns, then the hidden ones.
     pub(super) stored: SchemaRef,
     pub(super) deadline: Deadline,
+    generated: GeneratedColumns,
 }
 
 impl Target {
@@ -72,6 +74,7 @@ impl Target {
             omits_values: false,
             visible: resolved.spec.sql_schema(&layout.table_schema())?,
             stored: resolved.spec.sql_schema(&layout.file_schema())?,
+            generated: GeneratedColumns::new(&resolved.spec, &layout)?,
             spec: resolved.spec,
             evolves_schema: false,
             is_defined: false,
@@ -166,11 +169,15 @@ impl Target {
         names
             .filter(|name| !except.contains(name) && !self.is_delete_flag(name))
             .filter(|name| {
-                !self.evolves_schema
+                !(self.evolves_schema || self.is_generated(name))
                     || source.has_column_with_unqualified_name(&name.to_ascii_lowercase())
             })
             .map(value)
             .collect()
+    }
+
+    pub(super) fn is_generated(&self, column: &str) -> bool {
+        self.spec.generation(column).is_some()
     }
 
     fn is_delete_flag(&self, column: &str) -> bool {
@@ -235,6 +242,8 @@ impl Target {
             .map(|(value, field)| {
                 let value = match value {
                     Some(value) => value,
+                    // `new_rows` computes it.
+                    None if self.is_generated(field.name()) => lit(ScalarValue::Null),
                     None if keeps_others => return Ok(self.column(field.name())),
                     None => lit(self.default(field)?),
                 };
@@ -267,9 +276,13 @@ impl Target {
         }
     }
 
-    /// Checks new values against the table's constraints.
+    /// Computes the generated columns of new rows, and checks the table's constraints.
     pub(super) fn new_rows(&self, columns: &[ArrayRef]) -> Result<RecordBatch> {
-        for (column, field) in columns
+        let rows = self
+            .generated
+            .complete(&as_stored(&self.visible, columns)?)?;
+        for (column, field) in rows
+            .columns()
             .iter()
             .zip(self.visible.fields())
             .filter(|(column, _)| column.null_count() > 0)
@@ -288,7 +301,7 @@ impl Target {
                 ));
             }
         }
-        as_stored(&self.visible, columns)
+        Ok(rows)
     }
 }
 

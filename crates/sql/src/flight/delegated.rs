@@ -6,7 +6,8 @@ use datafusion::common::ScalarValue;
 use futures::stream::{self, BoxStream};
 use futures::{FutureExt, StreamExt, TryStreamExt};
 use tidegate_change::{Code, Error, Result};
-use tidegate_cluster::metadata::Epoch;
+use tidegate_cluster::Cancellation;
+use tidegate_cluster::metadata::{Epoch, State};
 use tidegate_engine::monitoring::metrics;
 use tidegate_rpc::internal::statement_service_server::StatementService;
 use tidegate_rpc::internal::{RunStatementRequest, RunStatementResponse};
@@ -138,7 +139,28 @@ impl DelegationApi {
                 .map(|column| ScalarValue::try_from_array(column, 0));
             context.parameters = values.collect::<Result<_, _>>().map_err(from_datafusion)?;
         }
-        Ok(responses(context.run(vec![step]).await?))
+
+        // The sender waits for the outcome of a write that is cancelled, so it cannot just close the call.
+        let cancellation = context
+            .deadline
+            .cancellation
+            .insert(Cancellation::default())
+            .clone();
+        let must_stop = |state: &State| {
+            let mut stopping = state.jobs.unfinished().filter(|job| job.must_stop);
+            stopping
+                .find(|job| Some(&job.request.work) == statement.job_work.as_ref())
+                .map(drop)
+        };
+        let mut run = context.run(vec![step]).boxed();
+        let outcome = tokio::select! {
+            outcome = &mut run => outcome,
+            () = node.embedded().member().when(must_stop) => {
+                cancellation.cancel();
+                run.await
+            }
+        };
+        Ok(responses(outcome?))
     }
 }
 

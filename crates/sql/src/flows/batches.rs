@@ -18,6 +18,7 @@ use tidegate_stream::host::record_inputs;
 
 use super::continuous::uses_feed;
 use super::feeds::FeedGuard;
+use super::seeds;
 use super::target::{Events, Target};
 use crate::catalog::exists;
 use crate::context::Context;
@@ -27,6 +28,8 @@ use crate::plan::{Planner, ReadPurpose, first_column};
 use crate::syntax::Fragment;
 use crate::syntax::statement::{Flow, FlowKind};
 
+/// Starts the name under which a table remembers a `ONCE` flow.
+pub(super) const ONCE_PREFIX: &str = "once:";
 const LAST_VERSION: &str = "last_snapshot_version";
 const CURRENT_VERSION: &str = "current_snapshot_version";
 
@@ -61,10 +64,8 @@ pub(super) async fn run(
         context.engine.host.reader().await?,
     );
     // A table remembers its producers permanently, and commits the mark with the rows.
-    let source = format!(
-        "once:{}",
-        flow.name.as_deref().unwrap_or(table).to_ascii_lowercase()
-    );
+    let name = flow.name.as_deref().unwrap_or(table).to_ascii_lowercase();
+    let source = format!("{ONCE_PREFIX}{name}");
     if flow.once && exists(&reader, table) && writer.has_producer(table, &source).await? {
         return Ok(Vec::new());
     }
@@ -78,6 +79,17 @@ pub(super) async fn run(
         input_order: InputOrder::Unordered,
         ..ApplyOptions::default()
     };
+    if let Some(stored) = target
+        .stored
+        .as_ref()
+        .filter(|own| seeds::is_seed(flow, own))
+    {
+        return Ok(vec![
+            seeds::load(context, stored, &flow.query, options)
+                .boxed()
+                .await?,
+        ]);
+    }
     let version = match &flow.kind {
         FlowKind::Append | FlowKind::Changes => None,
         FlowKind::Snapshots { version: None } => Some(implicit_version(context, target).await?),
@@ -208,6 +220,14 @@ pub(super) async fn plan_spec(
     flow: &Flow,
 ) -> Result<TableSpec> {
     let mut planner = open_planner(context, flow).await?;
+    if let Some(stored) = target
+        .stored
+        .as_ref()
+        .filter(|own| seeds::is_seed(flow, own))
+    {
+        planner.query(&flow.query).await?;
+        return Ok(stored.spec.clone());
+    }
     let mut version_type = target.version_type()?;
     if let FlowKind::Snapshots {
         version: Some(query),
@@ -282,7 +302,7 @@ async fn apply(
     }
     record_inputs(&options.view_counts, planner.lineage(&plan)?.inputs);
     let mut rows = context.deadline.stream(planner.result(plan).await?);
-    let writer = context.engine.host.writer().await?;
+    let writer = context.writer().await?;
     let scratch = writer.scratch_directory()?;
     // Tables without a key identify rows by their file, so each flow has a name of its own.
     let path = scratch.path().join(format!(
@@ -296,7 +316,7 @@ async fn apply(
     }
     staged.finish()?;
     // An earlier snapshot of this run may have created the table.
-    let target = Target::open(context, table).await?;
+    let target = target.reopen(context).await?;
     events.ensure_table(context, &target, &fields).await?;
     writer
         .apply(

@@ -19,6 +19,8 @@ use super::transform::{Binding, HEADER, SqlTransformer};
 use super::{plain_name, prefix};
 use crate::context::Context;
 use crate::error::{invalid, unsupported};
+use crate::execution::Deadline;
+use crate::functions::INCREASING_ID;
 use crate::names::FILE_RULES;
 use crate::plan::comparisons::RowOrder;
 use crate::plan::streams::StreamSource;
@@ -134,9 +136,13 @@ pub(super) async fn run(
     for (spec, text) in &pipelines {
         let report = match to_store(context, &host, spec, text)? {
             Some(text) => {
-                tidegate_pipeline::create_caught_up(&host, &text)
-                    .boxed()
-                    .await?
+                let caught_up = tidegate_pipeline::create_caught_up(&host, &text).boxed();
+                // A cancelled statement stops waiting, and the node keeps running the flow.
+                let waiting = match context.engine.host.node() {
+                    Some(_) => context.deadline.without_time(),
+                    None => Deadline::default(),
+                };
+                waiting.bound(caught_up).await?
             }
             None => tidegate_pipeline::run_once(&host, spec).await?,
         };
@@ -256,6 +262,13 @@ async fn find_stream(
         let sources = planner.streams.sources.clone();
         if sources.is_empty() {
             continue;
+        }
+        if planner
+            .streams
+            .calls_any(&plan, &|function| function.name() == INCREASING_ID)?
+        {
+            return Err(unsupported("monotonically_increasing_id() in a stream")
+                .with_hint("each batch would count from zero; use uuid(), or a hash of the key"));
         }
         if needs_history(&planner, &plan, flow)? {
             binding.destination = Destination::FirstChanges;

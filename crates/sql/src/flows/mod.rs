@@ -2,7 +2,8 @@
 //!
 //! A flow's clauses become the spec of its `target`. A `continuous` flow becomes a pipeline whose `transform` is the
 //! flow's query; `ONCE` and snapshot flows are `batches` that run with their statement. Flows into one table whose
-//! clauses differ are rewritten to a `common_form`. A flow that keeps running refreshes its `joined_views`.
+//! clauses differ are rewritten to a `common_form`. A flow that keeps running refreshes its `joined_views`. `seeds` starts a keyed
+//! table from existing rows, and `generated` decides who computes a generated column.
 
 mod background;
 mod batches;
@@ -10,9 +11,12 @@ mod common_form;
 mod continuous;
 mod direct;
 mod feeds;
+mod generated;
 mod joined_views;
 mod lineage;
 mod mirrored;
+mod seed_events;
+mod seeds;
 mod target;
 mod transform;
 
@@ -110,6 +114,21 @@ async fn run(context: &mut Context, flow: Flow, is_inline: bool) -> Result<Outco
     // A flow runs on without its caller.
     context.caller.require_on(Permission::Admin, &table)?;
     context.session.script_tables.insert(table.clone());
+    let converted = seeds::convert_loaded(context, &table, &flow)
+        .boxed()
+        .await?;
+    let outcome = run_on_table(context, table, flow, is_inline)
+        .boxed()
+        .await?;
+    Ok(outcome.with_notes(Vec::from_iter(converted)))
+}
+
+async fn run_on_table(
+    context: &Context,
+    table: String,
+    flow: Flow,
+    is_inline: bool,
+) -> Result<Outcome> {
     let (mut target, context) = (Target::open(context, &table).await?, &mut context.clone());
     let view = as_view(&target, &flow, is_inline);
     let flow = target.complete(&mut context.session, flow)?;

@@ -15,7 +15,7 @@ use tidegate_delta::cdc::{CHANGE_TYPE, change_type};
 use tidegate_engine::lineage::VIEW_DEFINITION;
 use tidegate_expression::spark::AnsiMode;
 
-use super::common_form;
+use super::{common_form, generated, seeds};
 use crate::catalog::constraints::{drop_undeclared_not_null, not_null_rule};
 use crate::catalog::spec::{columns_of, declared_columns, find_column, parse_spec};
 use crate::catalog::{StoredView, check_no_view, exists};
@@ -35,7 +35,7 @@ use crate::views::move_timed_rules;
 const WHERE_RULE: &str = "WHERE";
 
 /// The engine adds these to an SCD type 2 table; Databricks has them declared.
-const HISTORY_COLUMNS: [&str; 2] = ["__START_AT", "__END_AT"];
+pub(super) const HISTORY_COLUMNS: [&str; 2] = ["__START_AT", "__END_AT"];
 
 /// The names of the feed's columns are reserved in the target, so its events call them `source_change_type` and so on.
 pub(super) fn event_name(column: &str) -> String {
@@ -55,6 +55,10 @@ pub(super) struct Target {
     /// What the session declared.
     pub(super) definition: Option<TableDefinition>,
     pub(super) stored: Option<ResolvedSpec>,
+    /// Whether the table has no key, and only `INSERT INTO ONCE` flows have filled it.
+    awaits_keys: bool,
+    /// The spec of such a table, if the flow gives it keys. `stored` is then None.
+    pub(super) loaded: Option<TableSpec>,
     /// Whether its flows deliver their events in the common form.
     is_mixed: bool,
     /// The mode of its conditions and expectations.
@@ -72,7 +76,12 @@ impl Target {
             true => Some(reader.resolved(table).await?),
             false => None,
         };
+        let is_unkeyed = stored
+            .as_ref()
+            .is_some_and(|own| own.spec.mode == TableMode::Append);
         Ok(Self {
+            awaits_keys: is_unkeyed && seeds::has_only_loads(&reader, table).await?,
+            loaded: None,
             is_mixed: common_form::is_mixed(&context.session, table, stored.as_ref()),
             ansi: context.session.query_settings().ansi(),
             records_feed: context.session.records_feeds(),
@@ -82,23 +91,47 @@ impl Target {
         })
     }
 
-    /// Adds the generated columns, and the expectations that a spec cannot hold, to a flow's query.
-    pub(super) fn complete(&mut self, session: &mut Session, mut flow: Flow) -> Result<Flow> {
-        let columns = self.definition.iter().flat_map(|own| &own.columns);
-        let items = columns.filter_map(|own| {
-            Some(format!(
-                "{} AS {}",
-                own.generated.as_ref()?,
-                quote_name(&own.name)
-            ))
+    /// The same target, with the table as it is now.
+    pub(super) async fn reopen(&self, context: &Context) -> Result<Self> {
+        Ok(Self {
+            definition: self.definition.clone(),
+            ..Self::open(context, &self.name).await?
+        })
+    }
+
+    /// Plans for the keyed table that will replace one which `INSERT INTO ONCE` has loaded.
+    fn start_anew(&mut self, session: &Session) -> Result<()> {
+        let Some(loaded) = self.stored.take() else {
+            return Ok(());
+        };
+        let definition = self.definition.get_or_insert_with(|| TableDefinition {
+            expectations: loaded.spec.expectations.clone(),
+            ..TableDefinition::default()
         });
-        let items: Vec<_> = items.collect();
-        if !items.is_empty() {
-            flow.query = flow
-                .query
-                .between(&format!("SELECT *, {} FROM (", items.join(", ")), ")")?;
+        for column in columns_of(&*loaded.spec.sql_schema(&loaded.layout()?.table_schema())?)? {
+            if !definition
+                .columns
+                .iter()
+                .any(|own| own.name.eq_ignore_ascii_case(&column.name))
+            {
+                definition.columns.push(ColumnDefinition {
+                    generated: loaded.spec.generation(&column.name).map(str::to_owned),
+                    ..column
+                });
+            }
+        }
+        self.is_mixed = common_form::is_mixed(session, &self.name, None);
+        self.loaded = Some(loaded.spec);
+        Ok(())
+    }
+
+    /// Adds the generated columns and the expectations that a spec cannot hold to a flow's query.
+    pub(super) fn complete(&mut self, session: &mut Session, mut flow: Flow) -> Result<Flow> {
+        if self.awaits_keys && !matches!(flow.kind, FlowKind::Append) {
+            self.start_anew(session)?;
         }
         if let Some(definition) = &mut self.definition {
+            generated::divide(definition, self.stored.as_ref(), &mut flow)?;
             let removals = flow.clauses.deletes.iter().chain(&flow.clauses.truncates);
             let removals: Vec<_> = removals.collect();
             flow.query = move_timed_rules(session, &self.name, definition, flow.query, &removals)?;
@@ -332,7 +365,18 @@ impl Events {
     pub(super) fn table_spec(&self, target: &Target, fields: &Value) -> Result<TableSpec> {
         let Some(stored) = &target.stored else {
             let ties = (fields["mode"] == "cdc").then_some(Ties::LaterBatch);
-            let mut spec = self.spec(json!({"name": target.name}), fields, target)?;
+            let mut base = json!({"name": target.name});
+            if let Some(loaded) = &target.loaded {
+                // The definition declares the columns again.
+                let mut kept = TableSpec {
+                    schema: None,
+                    ..loaded.clone()
+                };
+                kept.properties
+                    .retain(|key, _| !key.ends_with(".generated"));
+                base = json!(kept);
+            }
+            let mut spec = self.spec(base, fields, target)?;
             spec.ties = spec.ties.or(ties);
             return Ok(spec);
         };
@@ -390,10 +434,11 @@ impl Events {
             ));
         }
         definition.columns.retain(|column| is_own(&column.name));
+        definition.cluster_by.retain(|name| is_own(name));
         for column in definition
             .columns
             .iter()
-            .filter(|own| own.not_null && !is_key(&own.name))
+            .filter(|own| own.not_null && own.generated.is_none() && !is_key(&own.name))
         {
             if !spec.ignore_null_updates.is_off() || spec.columns_to_update.is_some() {
                 let what = format!(
@@ -424,7 +469,12 @@ impl Events {
             rule.expect = Fragment::of(&rule.expect)?.to_renamed_sql(event_name);
         }
         self.add_columns(&mut spec, &mut definition, target)?;
-        let spec = definition.apply_to(spec)?;
+        let mut spec = definition.apply_to(spec)?;
+        let generated = Vec::from_iter(spec.generated_columns().map(|(name, _)| name.to_owned()));
+        if let Some(kept) = &mut spec.column_list {
+            kept.retain(|name| !generated.contains(name));
+            kept.extend(generated);
+        }
         self.check_variants(&spec)?;
         Ok(spec)
     }

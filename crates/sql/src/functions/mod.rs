@@ -1,6 +1,7 @@
 //! The functions that statements add to plans: casts to the types of columns, and parameters. Spark's functions are
 //! in [`tidegate_expression::spark`].
 
+mod row_ids;
 mod structs;
 
 use arrow::array::ArrayRef;
@@ -18,6 +19,7 @@ pub(crate) use tidegate_expression::spark::{sql_type, table_type};
 
 use crate::error::to_datafusion;
 use crate::syntax::types::sql_name;
+pub(crate) use row_ids::{INCREASING_ID, increasing_id};
 use structs::arrange;
 pub(crate) use structs::{FieldMatch, check_fields, is_unnamed, position_of};
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use arrow::datatypes::{DataType, Schema};
+use arrow::datatypes::Schema;
 use serde_json::{Value, json};
 use tidegate_apply::{ENFORCED_KEY, enforces_key};
 use tidegate_change::spec::TableMode;
@@ -18,7 +18,7 @@ use crate::ddl::implied_mode;
 use crate::plan::definitions::EntryDefinition;
 use crate::session::Namespace;
 use crate::settings::Settings;
-use crate::syntax::types::sql_name;
+use crate::syntax::types::type_sql;
 use crate::syntax::{quote_name, quote_text};
 
 /// The properties that do not store a query, a comment or the definition of a column.
@@ -27,7 +27,7 @@ pub(super) fn user_properties(spec: &TableSpec) -> BTreeMap<String, String> {
     properties.retain(|key, _| match key.strip_prefix("column.") {
         Some(rest) => !matches!(
             rest.rsplit('.').next(),
-            Some("comment" | "notNull" | "sqlType")
+            Some("comment" | "generated" | "notNull" | "sqlType")
         ),
         None => ![
             VIEW_DEFINITION,
@@ -123,37 +123,13 @@ fn columns(table: &EntryDefinition, schema: &Schema) -> Result<Vec<String>> {
             words.push(type_sql(field.data_type())?);
         }
         words.extend(is_not_null(&table.spec, field.name()).then(|| "NOT NULL".to_owned()));
+        let generation = table.spec.generation(field.name());
+        words.extend(generation.map(|sql| format!("GENERATED ALWAYS AS ({sql})")));
         let comment = table.spec.properties.get(&column_comment(field.name()));
         words.extend(comment.map(|text| format!("COMMENT {}", quote_text(text))));
         Ok(words.join(" "))
     });
     columns.collect()
-}
-
-/// Unlike `sql_name`, this quotes the fields of structs.
-fn type_sql(data_type: &DataType) -> Result<String> {
-    Ok(match data_type {
-        DataType::List(item) => format!("array<{}>", type_sql(item.data_type())?),
-        DataType::Map(entries, _) => match entries.data_type() {
-            DataType::Struct(pair) => {
-                let types = pair.iter().map(|field| type_sql(field.data_type()));
-                format!("map<{}>", types.collect::<Result<Vec<_>>>()?.join(", "))
-            }
-            _ => sql_name(data_type)?,
-        },
-        DataType::Struct(fields) => {
-            let mut members = Vec::new();
-            for field in fields {
-                members.push(format!(
-                    "{}: {}",
-                    quote_name(field.name()),
-                    type_sql(field.data_type())?
-                ));
-            }
-            format!("struct<{}>", members.join(", "))
-        }
-        other => sql_name(other)?,
-    })
 }
 
 /// A property `tidegate.FIELD` for each field of the spec that the clauses alone would not reproduce.

@@ -29,6 +29,7 @@ use super::operators::SparkOperators;
 use crate::error::from_datafusion;
 use crate::execution::aside;
 use crate::functions::Function;
+use crate::functions::{INCREASING_ID, increasing_id};
 use crate::syntax::types::arrow_type;
 
 #[derive(Clone)]
@@ -143,6 +144,7 @@ impl ContextProvider for Catalog<'_> {
             || Function::parameter(name, self.parameters).map(|function| Arc::new(function.udf()));
         carrier(name)
             .or_else(parameter)
+            .or_else(|| (name == INCREASING_ID).then(increasing_id))
             .or_else(|| self.state.scalar_functions().get(name).cloned())
     }
 

@@ -9,7 +9,8 @@ use std::sync::Arc;
 use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
 use datafusion::datasource::source_as_provider;
 use datafusion::logical_expr::{
-    Distinct, Expr, JoinType, LogicalPlan, LogicalPlanBuilder, TableScan, Volatility, ident,
+    Distinct, Expr, JoinType, LogicalPlan, LogicalPlanBuilder, ScalarUDF, TableScan, Volatility,
+    ident,
 };
 use datafusion::optimizer::OptimizerRule;
 use datafusion::optimizer::optimize_projections::OptimizeProjections;
@@ -155,15 +156,21 @@ impl Streams {
 
     /// Whether a plan calls a function that is at least this volatile.
     pub(crate) fn calls(&self, plan: &LogicalPlan, least: Volatility) -> Result<bool> {
-        let varies = |value: &Expr| {
-            Ok(
-                matches!(value, Expr::ScalarFunction(call) if call.func.signature().volatility >= least),
-            )
-        };
+        self.calls_any(plan, &|function| function.signature().volatility >= least)
+    }
+
+    /// Whether a plan calls a function of some kind.
+    pub(crate) fn calls_any(
+        &self,
+        plan: &LogicalPlan,
+        is_wanted: &dyn Fn(&ScalarUDF) -> bool,
+    ) -> Result<bool> {
+        let is_call =
+            |value: &Expr| Ok(matches!(value, Expr::ScalarFunction(call) if is_wanted(&call.func)));
         self.contains(plan, &|node| {
             node.expressions()
                 .iter()
-                .any(|value| !matches!(value.exists(varies), Ok(false)))
+                .any(|value| !matches!(value.exists(is_call), Ok(false)))
         })
     }
 

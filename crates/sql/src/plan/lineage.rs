@@ -9,6 +9,7 @@ use datafusion::logical_expr::utils::split_conjunction;
 use datafusion::logical_expr::{Distinct, Expr, JoinType, LogicalPlan, Operator, TableScan};
 use tidegate_change::Result;
 use tidegate_change::spec::{ColumnChange, ResolvedSpec};
+use tidegate_delta::Domain;
 use tidegate_delta::actions::{DomainMetadata, SPEC_DOMAIN};
 use tidegate_engine::lineage::{DOMAIN, Lineage, LineageInput, column_id};
 use tidegate_query::Scan;
@@ -56,19 +57,21 @@ impl Planner<'_> {
             return Ok(());
         }
         let reader = self.reader.clone();
-        self.context.view_counts.set_lineage(move |base| {
-            let mut lineage = Lineage::of(base)?.unwrap_or_default();
-            for copies in lineage
-                .inputs
-                .iter_mut()
-                .filter_map(|input| input.copies.as_mut())
-            {
-                copies.retain(|_, targets| targets.is_disjoint(&lost));
-            }
-            lineage.add_inputs(read.clone(), base)?;
-            lineage.forget_dropped(|name| reader.identify(name).is_ok());
-            DomainMetadata::of(DOMAIN, &lineage)
-        });
+        self.context
+            .view_counts
+            .set_domain(Domain::Lineage, move |base| {
+                let mut lineage = Lineage::of(base)?.unwrap_or_default();
+                for copies in lineage
+                    .inputs
+                    .iter_mut()
+                    .filter_map(|input| input.copies.as_mut())
+                {
+                    copies.retain(|_, targets| targets.is_disjoint(&lost));
+                }
+                lineage.add_inputs(read.clone(), base)?;
+                lineage.forget_dropped(|name| reader.identify(name).is_ok());
+                DomainMetadata::of(DOMAIN, &lineage)
+            });
         Ok(())
     }
 

@@ -67,7 +67,7 @@ impl Planner<'_> {
             "verify_view" => self.verify_view(&arguments).await?,
             "read_files" | "cloud_files" => {
                 self.reads_files = true;
-                let mut options = self.file_options(&name, &arguments)?;
+                let mut options = self.file_options(&name, &arguments).await?;
                 let files = Files::list(self.context, &options).await?;
                 Box::pin(options.infer(&files, Inference::First(usize::MAX))).await?;
                 files.rows(&options)?
@@ -116,8 +116,8 @@ impl Planner<'_> {
         Ok(values)
     }
 
-    pub(super) fn file_options(
-        &self,
+    pub(super) async fn file_options(
+        &mut self,
         function: &str,
         arguments: &Arguments,
     ) -> Result<FileOptions> {
@@ -141,6 +141,15 @@ impl Planner<'_> {
         let rescues = self.context.session.flag(RESCUES_DATA) == Some(true);
         let mut options = FileOptions::of(path, &named, rescues, self.settings.file_rules)?;
         options.is_hashed = self.context.session.flag(HASHES) == Some(true);
+
+        // A name such as `export[1]` stands for itself if it exists.
+        if options.has_brackets() {
+            let path = self.context.session.path(&options.path)?;
+            let listed = self.context.engine.host.files(&path).await;
+            if listed.is_err_and(|error| error.code() == Code::NotFound) {
+                return Ok(options.with_bracket_pattern());
+            }
+        }
         Ok(options)
     }
 

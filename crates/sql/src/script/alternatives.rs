@@ -7,13 +7,14 @@ use crate::error::{at, unsupported};
 use crate::syntax::Fragment;
 
 const COMPUTE: &str = "compute the column in the query";
+const COPY: &str = "use CREATE TABLE ... AS SELECT * FROM the other table";
 const GRANT: &str = "assign roles in the node's configuration";
 const INGEST: &str = "read the source with a pipeline file, and its table with STREAM";
 const LOAD: &str = "use a streaming table over STREAM read_files(...)";
 const GENERAL: &str = "see \"Not supported\" in the manual's page on migrating from Databricks";
 
 /// The tokens of a construct, and its alternative.
-const ALTERNATIVES: [(&str, &str); 19] = [
+const ALTERNATIVES: [(&str, &str); 22] = [
     (
         "GENERATED ALWAYS AS IDENTITY",
         "use a hash of the key, or row_number() in a materialized view",
@@ -34,6 +35,12 @@ const ALTERNATIVES: [(&str, &str); 19] = [
     ("WITH RECURSIVE", "join a fixed number of levels"),
     ("COLLATE", "compare lower(...) of both sides"),
     ("CREATE EXTERNAL TABLE", LOAD),
+    ("DEEP CLONE", COPY),
+    ("SHALLOW CLONE", COPY),
+    (
+        "OPTIONS (",
+        "remove it; to read files, create a view on read_files(...)",
+    ),
     ("read_kafka (", INGEST),
     ("read_kinesis (", INGEST),
     (

@@ -2,14 +2,17 @@
 //!
 //! `scanner` cuts the text into statements and substitutes the parameters of the session, and `order` moves
 //! definitions before their readers. `run` executes the statements, and `check` lists what cannot run. `placement` sends a
-//! statement to a compute node if its `workload` is large.
+//! statement to a compute node if its `workload` is large. `jobs` lets the cluster list, stop and retry a statement, and a retry
+//! may get its `stored_result`.
 
 mod alternatives;
 pub(crate) mod check;
+mod jobs;
 mod order;
 mod placement;
 pub(crate) mod run;
 mod scanner;
+mod stored_result;
 #[cfg(test)]
 mod tests;
 mod workload;

@@ -118,6 +118,9 @@ impl StatementSender<'_> {
                 CallResult::Unsuitable | CallResult::OtherEpoch(_) => return Ok(None),
                 CallResult::Lost(error) => error,
             };
+            if error.code() == Code::Cancelled {
+                self.context.deadline.check_cancelled()?;
+            }
 
             tracing::warn!(node = %delegate, %error, "a compute node failed during a statement");
             self.loads.avoid(delegate, now());
@@ -159,6 +162,7 @@ impl StatementSender<'_> {
             skips_wait: context.skips_wait || self.step.part.is_query,
             timeout: context.deadline.remaining(),
             retry_key: self.retry_key.clone(),
+            job_work: context.job_work.clone(),
             secret: self.secret.clone(),
         };
         let mut order = DelegatedOrder {

@@ -7,20 +7,22 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use tidegate_change::variant::stored_schema;
 use tidegate_change::{Code, Digest, Error, Result};
+use tidegate_cluster::Cancellation;
 use tidegate_engine::OpenOptions;
 use tidegate_engine::access::Caller;
 use tidegate_engine::statements::ViewCounts;
 use tidegate_query::Rows;
-use tidegate_rpc::sql::SqlTicket;
+use tidegate_rpc::sql::{SqlTicket, write_job_id};
 use tokio::sync::OnceCell;
 
 use super::check::{CheckReport, check};
+use super::jobs::{self, JobStart};
 use super::placement::{Placed, place};
 use super::{Script, ScriptFile, ScriptPart, Step};
 use crate::context::{Context, Engine};
 use crate::delegation::DelegatedStatement;
 use crate::error::{at, invalid};
-use crate::execution::{Deadline, spawn};
+use crate::execution::{Deadline, cancelled, spawn};
 use crate::host::Directory;
 use crate::outcome::{Outcome, expectation_notes};
 use crate::plan::session_state;
@@ -188,6 +190,15 @@ impl Engine {
     }
 }
 
+/// Cancels a script if its caller's future is dropped.
+struct CallerPresence(Option<Cancellation>);
+
+impl Drop for CallerPresence {
+    fn drop(&mut self) {
+        self.0.iter().for_each(Cancellation::cancel);
+    }
+}
+
 impl Context {
     pub(crate) async fn run_ticket(mut self, ticket: &SqlTicket) -> Result<Outcome> {
         self.session = Session::decode(ticket.session.as_deref())?;
@@ -196,12 +207,20 @@ impl Context {
             .clone()
             .map(|id| (id, Digest::of(ticket.sql.as_bytes())));
         let script = parse_in(&ticket.sql, ticket.line_offset, self.session.clone()).await?;
-        let outcome = self.run(script.steps).await?;
+        let outcome = self
+            .run_with_id(script.steps, ticket.retry_id.clone())
+            .await?;
         Ok(outcome.with_notes(script.warnings))
     }
 
-    /// A query stops when its caller leaves. A script that writes runs on, so that no commit is left half done.
     pub(crate) async fn run(self, script: Vec<Step>) -> Result<Outcome> {
+        self.run_with_id(script, None).await
+    }
+
+    /// A script stops when its caller leaves, unless it writes and has a retry id.
+    ///
+    /// A write is cancelled instead of dropped, so that no commit is left half done.
+    async fn run_with_id(mut self, script: Vec<Step>, retry_id: Option<String>) -> Result<Outcome> {
         let writes = script.iter().any(|step| step.part.writes);
         let node = self.engine.host.node().filter(|_| writes).cloned();
         // The script would wait for the link, and commit long after its client has given up.
@@ -212,48 +231,47 @@ impl Context {
             return Err(Error::new(Code::Unavailable, message)
                 .with_hint("use another node; `tidegate cluster status` shows the broken link"));
         }
+
+        let cancellation = self.deadline.cancellation.get_or_insert_default().clone();
+        let mut caller = CallerPresence(retry_id.is_none().then_some(cancellation));
         let deadline = if writes {
             Deadline::default()
         } else {
-            self.deadline
+            self.deadline.clone()
         };
-        let work = deadline.bound(spawn(self.run_all(script).boxed()));
-        match node {
+        let work = deadline.bound(spawn(self.run_all(script, retry_id).boxed()));
+        let outcome = match node {
             Some(node) => node.run(work).await,
             None => work.await,
-        }
+        };
+        caller.0 = None;
+        outcome
     }
 
-    async fn run_all(mut self, script: Vec<Step>) -> Result<Outcome> {
-        let (retry_key, deadline) = (self.retry_key.take(), self.deadline);
+    async fn run_all(mut self, script: Vec<Step>, retry_id: Option<String>) -> Result<Outcome> {
+        let retry_key = self.retry_key.take();
+        let deadline = self.deadline.clone();
         let mut last: Option<Outcome> = None;
         // The client receives only the last statement's message.
         let mut warnings = Vec::new();
+        let mut writes = 0;
         for step in script {
             if let Some(earlier) = last.take() {
                 let mut rows = deadline.stream(earlier.rows);
                 while rows.next_batch().await?.is_some() {}
                 warnings.extend(self.warnings.all());
             }
-            let bound = if step.part.writes {
-                Deadline::default()
-            } else {
-                deadline
-            };
-            self.caller = self.caller.for_statement(step.located.statement.kind());
-            self.view_counts = ViewCounts::default();
-            self.warnings = match self.engine.host.node() {
-                Some(node) if !node.is_hosted() => StatementWarnings::logged(),
-                _ => StatementWarnings::default(),
-            };
+            deadline.check_cancelled()?;
+
+            writes += usize::from(step.part.writes);
+            let job_id = retry_id.as_ref().filter(|_| step.part.writes);
+            let job_id = job_id.map(|id| write_job_id(id, writes));
             let start = step.located.start;
-            let outcome = bound
-                .bound(self.run_step(step, retry_key.clone()).boxed())
+            let outcome = self
+                .run_as_job(step, job_id, retry_key.clone())
+                .boxed()
                 .await;
-            self.caller.conclude(outcome.as_ref().err());
-            let outcome = outcome.map_err(|error| at(start, in_sql_terms(error)))?;
-            let outcome = outcome.with_warnings(&self.warnings);
-            last = Some(outcome.with_notes(expectation_notes(&self.view_counts.report())));
+            last = Some(outcome.map_err(|error| at(start, in_sql_terms(error)))?);
         }
         let last = last.ok_or_else(|| invalid("expected a SQL statement, found none"))?;
         warnings.extend(last.warnings.all());
@@ -264,6 +282,72 @@ impl Context {
             warnings: last.warnings,
             session: Some(self.session.encode()?),
         })
+    }
+
+    /// Runs and audits a statement, unless the job with this id has its result.
+    async fn run_as_job(
+        &mut self,
+        step: Step,
+        job_id: Option<String>,
+        retry_key: Option<(String, Digest)>,
+    ) -> Result<Outcome> {
+        self.view_counts = ViewCounts::default();
+        self.warnings = match self.engine.host.node() {
+            Some(node) if !node.is_hosted() => StatementWarnings::logged(),
+            _ => StatementWarnings::default(),
+        };
+        let job = match jobs::start(self, &step, job_id.as_deref()).boxed().await? {
+            JobStart::Run(job) => job,
+            JobStart::Answered(outcome) => {
+                self.note_refresh(&step.located.statement).await?;
+                return Ok(outcome);
+            }
+        };
+        self.job_work = job.as_ref().map(|job| job.work.clone());
+
+        // A table remembers its batches for longer than the cluster remembers a job, and records them with their commit.
+        let own_key = job_id.map(|id| (id, Digest::of(step.part.sql.trim().as_bytes())));
+        let bound = if step.part.writes {
+            Deadline::default()
+        } else {
+            self.deadline.clone()
+        };
+        self.caller = self.caller.for_statement(step.located.statement.kind());
+        let outcome = bound
+            .bound(self.run_step(step, own_key.or(retry_key)).boxed())
+            .await;
+        self.caller.conclude(outcome.as_ref().err());
+
+        let outcome = match outcome {
+            Ok(outcome) => {
+                let notes = expectation_notes(&self.view_counts.report());
+                Ok(outcome.with_warnings(&self.warnings).with_notes(notes))
+            }
+            Err(error)
+                if error.code() == Code::Cancelled && self.deadline.check_cancelled().is_err() =>
+            {
+                Err(cancelled())
+            }
+            Err(error) => Err(error),
+        };
+        match job {
+            Some(job) => job.conclude(outcome).await,
+            None => outcome,
+        }
+    }
+
+    /// Tells the session's later flows which view a statement has brought up to date.
+    async fn note_refresh(&mut self, statement: &Statement) -> Result<()> {
+        // With `IF NOT EXISTS`, a later run of the script does not refresh the view either.
+        let name = match statement {
+            Statement::CreateMaterializedView { name, view } if !view.if_not_exists => name,
+            Statement::Refresh { name, .. } => name,
+            _ => return Ok(()),
+        };
+        let reader = self.engine.host.reader().await?;
+        let table = self.session.namespace.table(name, &reader);
+        self.session.script_tables.insert(table);
+        Ok(())
     }
 
     /// Runs a statement of the script with this retry key, on a compute node if it is large.
@@ -279,7 +363,9 @@ impl Context {
             return Ok(outcome);
         }
         self.retry_key = retry_key.map(|(id, digest)| (step.batch_id(&id), digest));
-        self.execute(step.located.statement).await
+        let outcome = self.execute(step.located.statement.clone()).await?;
+        self.note_refresh(&step.located.statement).await?;
+        Ok(outcome)
     }
 
     pub(crate) fn execute(&mut self, statement: Statement) -> BoxFuture<'_, Result<Outcome>> {
@@ -303,25 +389,9 @@ impl Context {
                 views::create(self, name, *view).boxed()
             }
             Statement::CreateMaterializedView { name, view } => {
-                Box::pin(async move {
-                    let reader = self.engine.host.reader().await?;
-                    let table = self.session.namespace.table(&name, &reader);
-                    // With `IF NOT EXISTS`, a later run of the script does not refresh the view either.
-                    let is_refreshed = !view.if_not_exists;
-                    let outcome = views::materialize(self, name, *view, false).boxed().await?;
-                    self.session
-                        .script_tables
-                        .extend(is_refreshed.then_some(table));
-                    Ok(outcome)
-                })
+                views::materialize(self, name, *view, false).boxed()
             }
-            Statement::Refresh { name, is_full } => Box::pin(async move {
-                let reader = self.engine.host.reader().await?;
-                let table = self.session.namespace.table(&name, &reader);
-                let outcome = views::refresh(self, name, is_full).boxed().await?;
-                self.session.script_tables.insert(table);
-                Ok(outcome)
-            }),
+            Statement::Refresh { name, is_full } => views::refresh(self, name, is_full).boxed(),
             Statement::DropView { name, if_exists } => views::remove(self, name, if_exists).boxed(),
             Statement::Variable(assignment) => assign(self, *assignment).boxed(),
             other => Box::pin(async move {

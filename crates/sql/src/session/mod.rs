@@ -186,6 +186,7 @@ impl Session {
                     name.join(".")
                 ));
             }
+            Statement::Tune(what) => return Ok(format!("warning: {what} has no effect")),
             Statement::CreateView { name, view } => {
                 let key = name.to_ascii_lowercase();
                 if !view.replace && self.views.contains_key(&key) {

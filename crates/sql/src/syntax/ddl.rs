@@ -106,6 +106,9 @@ impl Cursor {
         self.reject(&["RENAME TO"]).map_err(|error| {
             error.with_hint("use CREATE TABLE new AS SELECT * FROM old and DROP TABLE old, or create a view with the new name")
         })?;
+        if let Some(command) = self.table_tuning() {
+            return Ok(Statement::Table(name, command));
+        }
         if self.take("ALTER") || self.take("CHANGE") {
             self.take_before_name("COLUMN");
             let edits = self.separated(",", Self::column_edit)?;
@@ -158,6 +161,14 @@ impl Cursor {
                 || changes.columns.iter().any(|column| column.not_null)
             {
                 return Err(at(start, unsupported("a constraint on an added column")));
+            }
+            if changes
+                .columns
+                .iter()
+                .any(|column| column.generated.is_some())
+            {
+                return Err(at(start, unsupported("adding a generated column"))
+                    .with_hint("declare it in CREATE OR REPLACE TABLE ... AS SELECT, or compute it in a view"));
             }
         } else {
             return Err(self
@@ -223,6 +234,10 @@ impl Cursor {
         }
         let columns = self.list(Self::identifier)?;
         self.take("RELY");
+        if self.take("NOT ENFORCED") {
+            self.key_options();
+            return Ok(TableCommand::Tune("a key that is NOT ENFORCED"));
+        }
         Ok(TableCommand::AddPrimaryKey(columns))
     }
 
@@ -253,6 +268,10 @@ impl Cursor {
     pub(super) fn optimize(&mut self) -> Result<Statement> {
         let name = self.name()?;
         let full = self.take("FULL");
+        // Compaction chooses its files by itself, so the condition limits nothing.
+        if self.take("WHERE") {
+            self.expression()?;
+        }
         let order = if !self.take("ZORDER BY") {
             Vec::new()
         } else if self.is_at("(") {

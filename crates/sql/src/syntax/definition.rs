@@ -8,7 +8,7 @@ use super::cursor::Cursor;
 use super::policy::{INACTIVE_CLAUSE, clause_property};
 use super::statement::{ColumnDefinition, TableDefinition};
 use super::types::arrow_type;
-use crate::error::{at, invalid, unsupported};
+use crate::error::{at, invalid};
 
 const REFRESH_CLAUSES: [&str; 3] = ["SCHEDULE", "TRIGGER ON UPDATE", "REFRESH POLICY"];
 
@@ -55,7 +55,9 @@ impl Cursor {
         loop {
             if self.take("USING") {
                 if !self.take("DELTA") {
-                    return Err(self.unsupported("table format"));
+                    return Err(self.unsupported("table format").with_hint(
+                        "every table is a Delta table; to read files, create a view on read_files(...), or load them with COPY INTO",
+                    ));
                 }
             } else if table.partition_by.is_empty() && self.take("PARTITIONED BY") {
                 table.partition_by = self.list(Self::identifier)?;
@@ -140,7 +142,7 @@ impl Cursor {
                 column.not_null = true;
             } else if let Some(comment) = self.comment()? {
                 column.comment = Some(comment);
-            } else if defined != Defined::Table && self.take("GENERATED ALWAYS AS (") {
+            } else if self.take("GENERATED ALWAYS AS (") {
                 column.generated = Some(self.expression()?.to_sql());
                 self.expect(")")?;
             } else {
@@ -182,12 +184,17 @@ impl Cursor {
                 None => self.list(Self::identifier)?,
             };
             self.take("RELY");
-            if defined == Defined::Table && self.is_at("NOT ENFORCED") {
-                return Err(at(self.location(), unsupported("NOT ENFORCED")));
+            // Such a key only documents the table, whose rows may violate it.
+            if defined == Defined::Table && self.take("NOT ENFORCED") {
+                table.primary_key.clear();
             }
         }
-        while KEY_OPTIONS.iter().any(|option| self.take(option)) {}
+        self.key_options();
         Ok(())
+    }
+
+    pub(super) fn key_options(&mut self) {
+        while KEY_OPTIONS.iter().any(|option| self.take(option)) {}
     }
 
     fn expectation(&mut self, name: Option<String>) -> Result<Expectation> {

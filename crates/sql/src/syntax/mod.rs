@@ -18,18 +18,23 @@ pub(crate) mod statement;
 #[cfg(test)]
 mod tests;
 mod tokens;
+mod tuning;
 pub(crate) mod types;
 
+use arrow::datatypes::{Field, Fields};
 use datafusion::sql::sqlparser::tokenizer::{Location, Token};
 use tidegate_change::Result;
 
 use cursor::Cursor;
+use definition::Defined;
 pub(crate) use fragment::{Fragment, quote_name, quote_text};
 pub(crate) use lexer::{HISTORY, STREAM};
 pub(crate) use original_text::with_comments;
 pub(crate) use pipes::REPLACEMENT;
 pub(crate) use references::{Call, METADATA, MODIFICATION_TIME};
-use statement::{Assignment, ColumnDetail, Inspection, Listed, Statement};
+use statement::{
+    Assignment, ColumnDefinition, ColumnDetail, Inspection, Listed, Statement, TableDefinition,
+};
 
 /// A statement and where it starts.
 #[derive(Clone, Debug)]
@@ -59,6 +64,20 @@ pub(crate) fn parse(script: &str, line_offset: u64) -> Result<Vec<Located>> {
     Ok(statements)
 }
 
+/// The columns of a list that has comments or constraints, as in `CREATE TABLE`. Like Spark, a read of files ignores those.
+pub(crate) fn described_columns(text: &str) -> Option<Fields> {
+    let mut cursor = Cursor::new(Fragment::of(text).ok()?.0);
+    let mut table = TableDefinition::default();
+    cursor.elements(&mut table, Defined::Table).ok()?;
+    cursor.expect_end().ok()?;
+
+    let field = |column: &ColumnDefinition| {
+        let data_type = tidegate_change::types::parse_sql_type(&column.type_name).ok()?;
+        Some(Field::new(&column.name, data_type, true))
+    };
+    table.columns.iter().map(field).collect()
+}
+
 impl Cursor {
     fn statement(&mut self) -> Result<Statement> {
         if self.is_at("WITH") && self.is_at_dml_with_ctes() {
@@ -66,6 +85,9 @@ impl Cursor {
         }
         if self.is_at_query() {
             return self.query().map(Statement::Query);
+        }
+        if let Some(statement) = self.tuning()? {
+            return Ok(statement);
         }
         type Parse = fn(&mut Cursor) -> Result<Statement>;
         let parsers: [(&str, Parse); 26] = [

@@ -251,7 +251,8 @@ impl Fragment {
             let [format, path] = reference.name.as_slice() else {
                 return None;
             };
-            let is_format = ["json", "parquet", "avro"].contains(&format.to_lowercase().as_str());
+            let is_format = ["avro", "json", "orc", "parquet", "text", "xml"]
+                .contains(&format.to_lowercase().as_str());
             let is_path = !path
                 .chars()
                 .all(|own| own.is_ascii_alphanumeric() || own == '_');

@@ -64,6 +64,8 @@ pub(crate) enum Statement {
     CreateFlow(Box<Flow>),
     Table(Name, TableCommand),
     Dml(Box<Dml>),
+    /// A statement that only tunes Spark, and what it tunes.
+    Tune(&'static str),
 }
 
 impl Statement {
@@ -87,7 +89,23 @@ impl Statement {
         !self.is_query() && !self.is_session_only()
     }
 
-    /// The leading keywords, for the audit log.
+    /// The table or view that the statement writes.
+    pub(crate) fn target(&self) -> Option<&Name> {
+        match self {
+            Self::CreatePermanentView { name, .. }
+            | Self::CreateMaterializedView { name, .. }
+            | Self::Refresh { name, .. }
+            | Self::DropView { name, .. }
+            | Self::CreateStreamingTable { name, .. }
+            | Self::Table(name, _) => Some(name),
+            Self::CreateTable(table) => Some(&table.name),
+            Self::CreateFlow(flow) => Some(&flow.target),
+            Self::Dml(dml) => Some(&dml.table),
+            _ => None,
+        }
+    }
+
+    /// The leading keywords, for the audit log and the list of jobs.
     pub(crate) fn kind(&self) -> &'static str {
         match self {
             Self::Query(_) => "SELECT",
@@ -102,6 +120,7 @@ impl Statement {
             Self::Inspect(_) => "DESCRIBE",
             Self::UseCatalog(_) | Self::UseSchema(_) => "USE",
             Self::CreateNamespace(_) => "CREATE SCHEMA",
+            Self::Tune(_) => "TUNE",
             Self::DropSchema { .. } => "DROP SCHEMA",
             Self::Set { .. } | Self::Variable(_) => "SET",
             Self::CreateView { .. } => "CREATE TEMPORARY VIEW",
@@ -120,6 +139,7 @@ impl Statement {
                 | TableCommand::ClusterBy(_)
                 | TableCommand::RenameColumn { .. }
                 | TableCommand::DropColumns { .. } => "ALTER TABLE",
+                TableCommand::Tune(keywords) => keywords,
                 TableCommand::Drop { .. } => "DROP TABLE",
                 TableCommand::Optimize { .. } => "OPTIMIZE",
                 TableCommand::Vacuum { .. } => "VACUUM",
@@ -280,6 +300,8 @@ pub(crate) enum TableCommand {
     },
     RestoreVersion(u64),
     RestoreTimestamp(Fragment),
+    /// A command that only tunes or documents the table, and its keywords.
+    Tune(&'static str),
 }
 
 #[derive(Clone, Debug)]

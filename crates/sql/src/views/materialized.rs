@@ -169,11 +169,12 @@ fn conform(
         .into_iter()
         .filter(|own| is_by_name && !is_declared(&own.name));
     definition.columns.extend(others.collect::<Vec<_>>());
-    let item = |own: &ColumnDefinition| match &own.generated {
+    // The query computes a generated column, so the table stores it like any other.
+    let item = |own: &mut ColumnDefinition| match own.generated.take() {
         Some(value) => format!("{value} AS {}", quote_name(&own.name)),
         None => quote_name(&own.name),
     };
-    let items: Vec<_> = definition.columns.iter().map(item).collect();
+    let items: Vec<_> = definition.columns.iter_mut().map(item).collect();
     let end = match is_by_name {
         true => ")".to_owned(),
         false => format!(") AS v({})", names.join(", ")),

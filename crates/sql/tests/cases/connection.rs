@@ -34,7 +34,7 @@ impl Connection {
                 sql: part.sql,
                 line_offset: part.line_offset,
                 session: self.session.clone(),
-                id: None,
+                ..SqlTicket::default()
             };
             let outcome = Box::pin(self.engine.run(&ticket)).await?;
             self.session = outcome.session;

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use tidegate_change::spec::ResolvedSpec;
+use tidegate_delta::Domain;
 use tidegate_delta::actions::{DomainMetadata, SPEC_DOMAIN};
 use tidegate_engine::lineage::{DOMAIN, Lineage, LineageInput};
 use tidegate_engine::statements::ViewCounts;
@@ -40,7 +41,7 @@ pub fn record_inputs(batch: &ViewCounts, inputs: Vec<LineageInput>) {
 
 /// Like [`record_inputs`], but also without any. An erasure then knows that the columns are not the source's fields.
 pub fn record_transform(batch: &ViewCounts, inputs: Vec<LineageInput>) {
-    batch.set_lineage(move |base| {
+    batch.set_domain(Domain::Lineage, move |base| {
         let stored = Lineage::of(base)?.unwrap_or_default();
         let mut lineage = Lineage {
             inputs: stored.inputs,

@@ -27,8 +27,10 @@ impl EqualVersions {
             return Ok(());
         };
         let encoder = |name: &String| Encoder::new(column(rows, name)?);
-        let compared = table.layout.columns.iter().filter(|own| {
-            matches!(own.role, ColumnRole::Key(_)) || table.resolved.spec.tracks(&own.name)
+        let compared = table.layout.columns.iter().filter(|own| match own.role {
+            ColumnRole::Key(_) => true,
+            ColumnRole::Payload { .. } => table.resolved.spec.tracks(&own.name),
+            ColumnRole::Generated => false,
         });
         let values = compared.map(|own| encoder(&own.name));
         let values = values.collect::<Result<Vec<_>>>()?;

@@ -7,12 +7,13 @@ use arrow::array::{ArrayRef, AsArray, RecordBatch, UInt32Array};
 use arrow::compute::{max, min};
 use arrow::datatypes::{DataType, Field, Int64Type, Schema, UInt32Type};
 use tidegate_change::sequence::SequenceBytes;
-use tidegate_change::{Counters, Error, Result};
+use tidegate_change::{Code, Counters, Error, Result};
 use tidegate_delta::actions::{AddFile, CdcFile};
 use tidegate_delta::{PartitionValues, cdc, names, path, split_by_partition};
 use tidegate_index::{FileRef, IndexHash, IndexKeys, RunWriter};
 
 use crate::merge::writing::open_files::OpenFiles;
+use crate::read::constraints::is_not_null;
 use crate::resources::allocated::allocated_bytes;
 use crate::resources::spill::kept_batches::KeptBatches;
 use crate::table::TableView;
@@ -112,9 +113,8 @@ impl Output {
     ) -> Result<()> {
         let mut partitions = BTreeMap::<PartitionValues, (Vec<RecordBatch>, Vec<IndexKeys>)>::new();
         for (rows, hashes) in batches.iter().filter(|(rows, _)| rows.num_rows() > 0) {
-            for (partition, part) in
-                split_by_partition(&table.schema, &numbered(&with_digests(table, rows)?)?)?
-            {
+            let rows = with_digests(table, &with_generated(table, rows)?)?;
+            for (partition, part) in split_by_partition(&table.schema, &numbered(&rows)?)? {
                 let (part, numbers) = without_numbers(&part)?;
                 let hash = |row: &u32| hashes.get(*row as usize).copied().ok_or_else(no_hash);
                 let part_hashes = numbers.values().iter().map(hash).collect::<Result<_>>()?;
@@ -163,7 +163,9 @@ impl Output {
         rows: &[RecordBatch],
     ) -> Result<()> {
         let (root, schema, number) = (&table.root, &table.schema, || table.next_file());
-        for file in cdc::write_changes(root, schema, table.attempt, number, rows).await? {
+        let rows = rows.iter().map(|rows| table.generated.fill(rows));
+        let rows = rows.collect::<Result<Vec<_>>>()?;
+        for file in cdc::write_changes(root, schema, table.attempt, number, &rows).await? {
             self.counters.files_written += 1;
             self.counters.bytes_written += u64::try_from(file.size).unwrap_or_default();
             self.written.push(path::decode(&file.path)?);
@@ -240,6 +242,25 @@ impl Output {
         });
         Ok(())
     }
+}
+
+/// The rows with the values of their generated columns, which must satisfy `NOT NULL`.
+fn with_generated(table: &TableView, rows: &RecordBatch) -> Result<RecordBatch> {
+    let spec = &table.resolved.spec;
+    let rows = table.generated.fill(rows)?;
+    let has_nulls = |name: &str| {
+        rows.column_by_name(name)
+            .is_some_and(|values| values.null_count() > 0)
+    };
+    if let Some(name) = table
+        .generated
+        .names()
+        .find(|name| is_not_null(spec, name) && has_nulls(name))
+    {
+        let message = format!("the generated column {name} is NOT NULL, but its value is NULL");
+        return Err(Error::new(Code::InvalidValue, message));
+    }
+    Ok(rows)
 }
 
 /// The rows with their numbers as a last column, so that they are known after a split.

@@ -32,6 +32,8 @@ pub(super) struct BatchValues {
     pub(super) input_order: Option<tidegate_change::source::InputOrder>,
     /// Whether deletes take their sequence from columns, which they may lack.
     pub(super) checks_deletes: bool,
+    /// Whether the events are a seed, whose lowest sequence may be a struct of NULLs.
+    pub(super) is_seed: bool,
 }
 
 impl Classifier {
@@ -45,7 +47,9 @@ impl Classifier {
             self.batch.snapshot = Some((sequence, snapshot.time));
         }
         self.batch.input_order = read.input_order;
+        self.batch.is_seed = read.is_seed;
         self.batch.checks_deletes = read.has_safe_defaults
+            && !read.is_seed
             && read.snapshot.is_none()
             && self.spec.follows_changes()
             && self.spec.sequence_by.is_some();

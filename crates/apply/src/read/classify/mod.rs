@@ -24,6 +24,7 @@ use arrow::array::{
     Array, ArrayRef, AsArray, BooleanArray, Int64Array, RecordBatch, RecordBatchOptions,
     StringArray, StructArray, UInt32Array, new_null_array,
 };
+use arrow::buffer::BooleanBuffer;
 use arrow::compute::take;
 use arrow::datatypes::{DataType, Field, Fields, Schema, SchemaRef};
 use tidegate_change::by_name::columns_by_name;
@@ -32,7 +33,7 @@ use tidegate_change::source::{InvalidEvent, SourceBatch};
 use tidegate_change::spec::layout::{SequenceSource, pseudo_column_type};
 use tidegate_change::spec::{PSEUDO_COLUMNS, TableLayout, TableMode, TableSpec};
 use tidegate_change::{Error, ExpectationReport, Result, Warning, json};
-use tidegate_expression::{Compiled, spec_condition};
+use tidegate_expression::{Compiled, GeneratedColumns, spec_condition};
 use tidegate_merge::{EventKind, PayloadColumn};
 
 use self::classes::{Class, Part};
@@ -98,6 +99,8 @@ pub(crate) struct Classifier {
     deletes: Option<Compiled>,
     truncates: Option<Compiled>,
     rules: Vec<Rule>,
+    /// The generated columns, if a rule reads one.
+    tested_generated: GeneratedColumns,
     resyncs: appended::Resyncs,
 }
 
@@ -122,6 +125,13 @@ impl Classifier {
         let rules: Vec<Rule> = rules
             .map(|rule| Rule::new(spec, rule, &nameable))
             .collect::<Result<_>>()?;
+        let mut tested = rules.iter().flat_map(|rule| rule.condition.columns());
+        let tested_generated = if tested.any(|name| spec.generation(name).is_some()) {
+            GeneratedColumns::new(spec, layout)?
+        } else {
+            GeneratedColumns::default()
+        };
+        drop(tested);
         let conditions = deletes.iter().chain(&truncates);
         let conditions: Vec<&Compiled> = conditions
             .chain(rules.iter().map(|rule| &rule.condition))
@@ -138,6 +148,7 @@ impl Classifier {
             deletes,
             truncates,
             rules,
+            tested_generated,
             sequence_type: layout
                 .sequence_type
                 .clone()
@@ -156,11 +167,15 @@ impl Classifier {
     /// # Errors
     /// `TRUNCATE_REFUSED` under `on_truncate: fail`; failures of an expression.
     pub(crate) fn classify(&self, batch: &SourceBatch) -> Result<Classified> {
-        let source = self.source_columns(batch)?;
+        let source = self.tested_generated.fill(&self.source_columns(batch)?)?;
         let parsed = self.parse_sequence(&source)?;
         let sequence = self.sequences(batch, &parsed.columns)?;
         let is_position = self.layout.sequence_by == SequenceSource::Position;
-        let mut null_sequence = null_sequences(&sequence, is_position);
+        let mut null_sequence = if self.batch.is_seed {
+            BooleanBuffer::new_unset(batch.len())
+        } else {
+            null_sequences(&sequence, is_position)
+        };
         let undated = self.undated_deletes(batch, &source, &mut null_sequence)?;
         let keys = self.keys(batch, &source)?;
         let mut rejects = batch.invalid.clone();

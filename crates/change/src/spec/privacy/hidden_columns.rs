@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use crate::quoting::{printable, shell_option};
+use crate::spec::column_changes::GENERATED_COLUMN;
 use crate::spec::{ColumnChange, Mask, ResolvedSpec, SourceFormat, TableSpec};
 use crate::{Code, Error, HIDDEN_PREFIX, types};
 
@@ -219,9 +220,9 @@ impl TableSpec {
         self.controlling_setting(name).is_some() || metadata.any(|column| column == name)
     }
 
-    pub(super) fn controlling_setting(&self, name: &str) -> Option<&'static str> {
+    pub(in crate::spec) fn controlling_setting(&self, name: &str) -> Option<&'static str> {
         self.pinned_by(name, false)
-            .filter(|setting| *setting != "expectations")
+            .filter(|setting| ![GENERATED_COLUMN, "expectations"].contains(setting))
     }
 
     fn guard(&self, name: &str) -> Option<&str> {

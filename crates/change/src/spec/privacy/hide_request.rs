@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::hidden_columns::folded;
 use crate::quoting::shell_option;
+use crate::spec::column_changes::GENERATED_COLUMN;
 use crate::spec::{ColumnChange, Hiding, Mask, RETIRED, ResolvedSpec, TableSpec};
 use crate::{Code, Error, Result, SecretPlace};
 
@@ -122,6 +123,11 @@ fn check_hideable(stored: &ResolvedSpec, name: &str, hiding: Hiding) -> Result<(
         (
             format!("{setting} uses it"),
             "create a new table that hides it, reload the data, and drop this table",
+        )
+    } else if stored.spec.pinned_by(name, false) == Some(GENERATED_COLUMN) {
+        (
+            "a generated column is computed from it".to_owned(),
+            "drop the generated column first",
         )
     } else if outer.is_some_and(|(outer, _)| stored.find_column(outer).is_some()) {
         ("it is a nested field".to_owned(), "hide the whole column")

@@ -1,7 +1,9 @@
 //! Submits a batch to a cluster, and resubmits it if the node that runs it fails.
 
 use tidegate_change::{BatchResult, Code, Error, Result};
-use tidegate_client::{Client, SentFile, SentInput, SubmitOptions, result_from, v1};
+use tidegate_client::{
+    Client, SentFile, SentInput, SubmitOptions, batch_of_job_id, result_from, v1,
+};
 use tidegate_server::{FileFormat, FileSelection, LocalInput, SourceArgument, local_files};
 
 use crate::backend::{ApplyRequest, BatchStatus};
@@ -54,7 +56,9 @@ impl Resubmission {
     /// From now on the batch has this id, so that submitting it again is the same batch.
     fn take(&mut self, batch_id: &str) {
         self.is_taken = true;
-        self.options.batch_id = Some(batch_id.to_owned());
+        self.options
+            .batch_id
+            .get_or_insert_with(|| batch_id.to_owned());
         self.options.force = false;
     }
 
@@ -97,7 +101,7 @@ async fn one_try(
     }
     tries.take(&batch_id);
     // Another node continues a job, and a resubmission would undo its cancellation.
-    if job_id.is_some() {
+    if job_id.is_some_and(|id| batch_of_job_id(&id).is_none()) {
         tries.tries_left = 0;
     }
     let told = |progress: &v1::BatchProgress| bars.show(progress);

@@ -28,7 +28,7 @@ use crate::format::Feature;
 use crate::metadata::{BatchMark, PIPELINE_PREFIX, State, TableState, Watermark};
 
 /// These domains describe the events that a table has applied.
-const EVENT_DOMAINS: [Domain; 2] = [Domain::SourceTruncates, Domain::Files];
+const EVENT_DOMAINS: [Domain; 3] = [Domain::SourceTruncates, Domain::Files, Domain::Loads];
 /// These domains hold the rows' hidden state, so they are removed together with the data files.
 const ROW_DOMAINS: [Domain; 4] = [
     Domain::State,

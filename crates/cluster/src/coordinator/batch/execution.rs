@@ -259,8 +259,8 @@ impl Coordinator {
         let warnings =
             warnings::of_batch(&snapshot, &manifest.warnings, &manifest.actions, time_ms)?;
         manifest.actions.extend(warnings);
-        let lineage = request.view_counts.lineage_action(&snapshot)?;
-        manifest.actions.extend(lineage);
+        let domains = request.view_counts.domain_actions(&snapshot)?;
+        manifest.actions.extend(domains);
         let offsets = risen(open.table, &result.offsets);
         let draft = Draft {
             id: open.id,

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use tidegate_apply::Manifest;
 use tidegate_apply::progress::{PROGRESS, Progress};
+use tidegate_change::source::InputOrder;
 use tidegate_change::spec::{ResolvedSpec, SourceFormat, TableSpec};
 use tidegate_change::{Code, Error, Result, types};
 use tidegate_delta::actions::{Action, DomainMetadata, Metadata};
@@ -134,7 +135,9 @@ impl Coordinator {
         let is_by_source = !request.offsets.is_empty();
         let has_positions = !open.table.offsets.is_empty() || !open.table.producers.is_empty();
         let keeps_watermark = !open.table.watermark.json.is_empty() && !request.empties_table();
-        if (has_positions || keeps_watermark) && !is_by_source {
+        // A seed replaces a table with its own rows, so the flows that loaded them must stay done.
+        let is_seed = request.input_order == InputOrder::Seed;
+        if (has_positions || keeps_watermark) && !is_by_source && !is_seed {
             return Err(not_replaceable(
                 open.table,
                 "it holds the positions of a source",

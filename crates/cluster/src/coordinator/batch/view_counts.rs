@@ -1,15 +1,16 @@
 //! What the queries of a batch report to its commit: the expectations of their views, warnings, and the tables read.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tidegate_change::{ExpectationCounts, ExpectationReport, Result, Warning, Warnings};
-use tidegate_delta::TableSnapshot;
 use tidegate_delta::actions::{Action, DomainMetadata};
+use tidegate_delta::{Domain, TableSnapshot};
 
-type DeriveLineage = Arc<dyn Fn(&TableSnapshot) -> Result<DomainMetadata> + Send + Sync>;
+type DeriveDomain = Arc<dyn Fn(&TableSnapshot) -> Result<DomainMetadata> + Send + Sync>;
 
-/// What the expectations of views found, by `view.rule`, and the lineage of the batch. Clones share both.
+/// What the expectations of views found, by `view.rule`, and the domains that the batch's commit sets. Clones share both.
 #[derive(Clone, Default)]
 pub struct ViewCounts(Arc<Mutex<Reported>>);
 
@@ -17,7 +18,7 @@ pub struct ViewCounts(Arc<Mutex<Reported>>);
 struct Reported {
     expectations: ExpectationReport,
     warnings: Warnings,
-    lineage: Option<DeriveLineage>,
+    domains: BTreeMap<&'static str, DeriveDomain>,
 }
 
 impl ViewCounts {
@@ -52,19 +53,19 @@ impl ViewCounts {
         self.lock().expectations.clear();
     }
 
-    /// Sets the function that derives the commit's lineage from the version that the commit builds on.
-    pub fn set_lineage(
+    /// Sets the function that derives a domain of the commit, such as its lineage, from the version that it builds on.
+    pub fn set_domain(
         &self,
+        kind: Domain,
         derive: impl Fn(&TableSnapshot) -> Result<DomainMetadata> + Send + Sync + 'static,
     ) {
-        self.lock().lineage = Some(Arc::new(derive));
+        self.lock().domains.insert(kind.name(), Arc::new(derive));
     }
 
-    pub(crate) fn lineage_action(&self, base: &TableSnapshot) -> Result<Option<Action>> {
-        let derive = self.lock().lineage.clone();
-        derive
-            .map(|derive| derive(base).map(Action::Domain))
-            .transpose()
+    pub(crate) fn domain_actions(&self, base: &TableSnapshot) -> Result<Vec<Action>> {
+        let domains = self.lock().domains.clone();
+        let derived = domains.values().map(|derive| derive(base));
+        derived.map(|domain| domain.map(Action::Domain)).collect()
     }
 
     fn lock(&self) -> MutexGuard<'_, Reported> {

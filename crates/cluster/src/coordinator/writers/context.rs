@@ -11,6 +11,8 @@ use crate::metadata::{Arrival, JobNumber};
 pub struct WriterContext {
     run: Option<JobRun>,
     arrival: Option<Arrival>,
+    /// Stops the SQL statement that the writer works for.
+    statement: Option<Cancellation>,
 }
 
 impl WriterContext {
@@ -20,7 +22,23 @@ impl WriterContext {
         Self {
             arrival: Some(Arrival::of_job(run.job)),
             run: Some(run),
+            statement: None,
         }
+    }
+
+    /// The same context, whose batches and maintenance stop with a statement.
+    #[must_use]
+    pub fn for_statement(&self, cancellation: Cancellation) -> Self {
+        Self {
+            statement: Some(cancellation),
+            ..self.clone()
+        }
+    }
+
+    /// The statement's cancellation, or a new one if there is no statement.
+    #[must_use]
+    pub fn statement_cancellation(&self) -> Cancellation {
+        self.statement.clone().unwrap_or_default()
     }
 
     /// The run that the writer works for.
@@ -29,12 +47,12 @@ impl WriterContext {
         self.run.as_ref()
     }
 
-    /// The run's cancellation, or a new one if there is no job.
+    /// The cancellation of the run, or else that of the statement.
     #[must_use]
     pub fn cancellation(&self) -> Cancellation {
         self.run()
             .map(|run| run.cancellation.clone())
-            .unwrap_or_default()
+            .unwrap_or_else(|| self.statement_cancellation())
     }
 
     pub(crate) fn job(&self) -> Option<JobNumber> {
@@ -47,8 +65,8 @@ impl WriterContext {
 
     pub(super) fn with_arrival(&self, arrival: Arrival) -> Self {
         Self {
-            run: self.run.clone(),
             arrival: Some(arrival),
+            ..self.clone()
         }
     }
 

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     ALIASES_MAX, Job, JobNumber, JobOrder, JobOutage, JobOutcome, JobRequest, JobType,
-    UNFINISHED_BYTES_MAX, UNFINISHED_MAX,
+    UNFINISHED_BYTES_MAX, UNFINISHED_MAX, statements,
 };
 use crate::format::Feature;
 use crate::metadata::{Epoch, Outcome, Refusal, State, TableId};
@@ -143,10 +143,17 @@ impl JobChange {
                 }
             }
             Self::Cancel { job, now_ms } => {
-                if unprepared(state, *job)?.is_sealed {
+                let known = unprepared(state, *job)?;
+                if known.is_sealed {
                     return Err(Refusal::Busy);
                 }
-                Arc::make_mut(&mut state.jobs).finish(*job, JobOutcome::Cancelled, *now_ms);
+                if !known.is_statement() {
+                    Arc::make_mut(&mut state.jobs).finish(*job, JobOutcome::Cancelled, *now_ms);
+                } else if known.has_live_owner(state) {
+                    job_mut(state, *job)?.must_stop = true;
+                } else {
+                    statements::finish_lost(state, *job, *now_ms);
+                }
             }
             Self::Finish {
                 job,
@@ -170,6 +177,12 @@ fn submit(
     request: &JobRequest,
     owner: Epoch,
 ) -> Result<JobNumber, Refusal> {
+    if request.kind == JobType::Statement {
+        return match statements::earlier_job(state, request) {
+            Some(earlier) => Ok(earlier),
+            None => insert(state, Job::new(number, request.clone(), owner)),
+        };
+    }
     if let Some(known) = state.jobs.named(&request.id) {
         return Ok(known.number);
     }
@@ -214,26 +227,42 @@ fn submit(
         }
         return Ok(same);
     }
-    if !state.is_current(&owner) {
-        return Err(Refusal::EpochDead);
-    }
     let mut request = request.clone();
     if let Some(passable) = &mut request.passable {
         passable.key = state.passing_key(&request.table).unwrap_or(passable.key);
     }
     let job = Job {
-        number,
-        request,
-        order: JobOrder::default(),
         batches_before,
-        owner: Some(owner),
-        takeovers: 0,
-        is_sealed: false,
-        end: None,
         version_before,
-        aliases: Vec::new(),
-        outage: None,
+        ..Job::new(number, request, owner)
     };
+    insert(state, job)
+}
+
+impl Job {
+    fn new(number: JobNumber, request: JobRequest, owner: Epoch) -> Self {
+        Self {
+            number,
+            request,
+            order: JobOrder::default(),
+            batches_before: 0,
+            owner: Some(owner),
+            takeovers: 0,
+            is_sealed: false,
+            must_stop: false,
+            end: None,
+            version_before: None,
+            aliases: Vec::new(),
+            outage: None,
+        }
+    }
+}
+
+fn insert(state: &mut State, job: Job) -> Result<JobNumber, Refusal> {
+    if !job.has_live_owner(state) {
+        return Err(Refusal::EpochDead);
+    }
+    let number = job.number;
     let bytes: usize = state.jobs.unfinished().map(|job| job.bytes()).sum();
     if state.jobs.unfinished.len() >= UNFINISHED_MAX || bytes + job.bytes() > UNFINISHED_BYTES_MAX {
         return Err(Refusal::Limit {

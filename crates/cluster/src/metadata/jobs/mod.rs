@@ -2,9 +2,11 @@
 //!
 //! A job has one owner, a coordinator's epoch. Its attempts carry its number, and are opened and prepared only while it is
 //! unfinished and has that owner. So a cancelled job commits nothing more, and neither does an owner that was replaced.
+//! The job of a SQL statement has [other rules](statements).
 
 mod change;
 mod order;
+mod statements;
 #[cfg(test)]
 mod tests;
 
@@ -56,6 +58,8 @@ pub enum JobType {
     Alter,
     /// An erasure of keys.
     Erase,
+    /// A SQL statement, which runs where its client sent it.
+    Statement,
 }
 
 impl JobType {
@@ -70,6 +74,7 @@ impl JobType {
             Self::Export => "export",
             Self::Alter => "alter",
             Self::Erase => "erase",
+            Self::Statement => "statement",
         }
     }
 
@@ -89,7 +94,7 @@ pub struct JobRequest {
     pub id: String,
     /// What it does.
     pub kind: JobType,
-    /// The table.
+    /// The table; empty for a statement, which may create it.
     pub table: TableId,
     /// Its name, which outlives a dropped table.
     pub table_name: String,
@@ -97,7 +102,7 @@ pub struct JobRequest {
     pub batch_id: Option<BatchId>,
     /// Equal for submissions of the same work.
     pub fingerprint: Digest,
-    /// What a node needs to run it. The state machine does not read it, and drops it when the job finishes.
+    /// What a node needs to run it. It is dropped when the job finishes, except for a statement.
     pub work: String,
     /// The submitting node's time, milliseconds.
     pub submitted_ms: i64,
@@ -121,6 +126,9 @@ pub struct Job {
     pub takeovers: u32,
     /// Whether it has begun a last step that cannot be cancelled.
     pub is_sealed: bool,
+    /// Whether it is a statement that its owner must stop.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub must_stop: bool,
     /// How and when it finished, in milliseconds.
     pub end: Option<(JobOutcome, i64)>,
     /// The version of its table at submission; None if the protocol did not record it.
@@ -214,7 +222,9 @@ impl Job {
     /// Whether the two run one after the other.
     #[must_use]
     pub fn shares_queue(&self, other: &Self) -> bool {
-        self.request.kind == other.request.kind && self.request.table == other.request.table
+        self.request.kind == other.request.kind
+            && self.request.table == other.request.table
+            && !self.is_statement()
     }
 
     fn bytes(&self) -> usize {
@@ -328,35 +338,34 @@ impl Jobs {
             return;
         };
         let mut job = Arc::unwrap_or_clone(job);
-        (job.end, job.request.work) = (Some((outcome, now_ms)), String::new());
+        job.end = Some((outcome, now_ms));
+        if !job.is_statement() {
+            job.request.work = String::new();
+        }
         job.outage = None;
         job.order = JobOrder::default();
         job.request.passable = None;
-        let is_recent = |job: &Arc<Job>| {
+        self.finished.push_back(Arc::new(job));
+
+        let is_expired = |job: &Arc<Job>| {
             job.end
                 .as_ref()
-                .is_some_and(|(_, ms)| now_ms.saturating_sub(*ms) <= RETENTION_MS)
+                .is_some_and(|(_, ms)| now_ms.saturating_sub(*ms) > RETENTION_MS)
         };
-        self.finished.retain(is_recent);
-        self.finished.push_back(Arc::new(job));
-        let mut bytes: usize = self.finished.iter().map(|job| job.bytes()).sum();
-        while self.finished.len() > FINISHED_MAX || bytes > FINISHED_BYTES_MAX {
-            // A stream of batches must not displace the rest. Their tables remember them.
+        while let Some(position) = self.finished.iter().position(is_expired) {
+            self.forget(position);
+        }
+
+        while self.finished.len() > FINISHED_MAX
+            || self.finished.iter().map(|job| job.bytes()).sum::<usize>() > FINISHED_BYTES_MAX
+        {
+            // A stream of batches or queries must not displace the rest. Tables remember their batches.
             let mut older_half = self.finished.iter().take(self.finished.len() / 2);
-            let is_committed_batch = |job: &Arc<Job>| {
-                matches!(
-                    job.outcome(),
-                    Some(JobOutcome::Committed {
-                        batch_id: Some(_),
-                        ..
-                    })
-                )
+            let is_dispensable = |job: &Arc<Job>| match job.outcome() {
+                Some(JobOutcome::Committed { batch_id, .. }) => batch_id.is_some(),
+                _ => job.is_statement() && job.statement_result().is_none(),
             };
-            let evicted = older_half.position(is_committed_batch).unwrap_or(0);
-            bytes -= self
-                .finished
-                .remove(evicted)
-                .map_or(bytes, |job| job.bytes());
+            self.forget(older_half.position(is_dispensable).unwrap_or(0));
         }
     }
 }

@@ -144,7 +144,11 @@ impl Job {
             && match self.request.kind {
                 JobType::Batch => self.request.batch_id.is_some(),
                 JobType::Alter | JobType::Erase => true,
-                JobType::Optimize | JobType::Vacuum | JobType::Verify | JobType::Export => false,
+                JobType::Optimize
+                | JobType::Vacuum
+                | JobType::Verify
+                | JobType::Export
+                | JobType::Statement => false,
             }
     }
 }

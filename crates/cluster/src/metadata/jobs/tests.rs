@@ -243,3 +243,41 @@ fn dropping_a_table_fails_its_jobs() {
         Err(Refusal::JobFinished)
     );
 }
+
+#[test]
+fn a_statement_stands_for_its_retry_while_it_runs_or_has_a_result() {
+    let mut log = Log::new();
+    let failed = log.submit("s", JobType::Statement, "INSERT:1");
+    assert_eq!(log.submit("s", JobType::Statement, "INSERT:2"), failed);
+    log.finish(failed, JobOutcome::Cancelled, 0);
+
+    let second = log.submit("s", JobType::Statement, "INSERT:3");
+    assert_ne!(second, failed);
+    log.finish(second, JobOutcome::Succeeded("result".into()), 0);
+    assert_eq!(log.submit("s", JobType::Statement, "INSERT:4"), second);
+}
+
+#[test]
+fn cancelling_a_statement_asks_its_owner_or_records_its_loss() {
+    let mut log = Log::new();
+    let job = log.submit("s", JobType::Statement, "INSERT:1");
+    let cancel = Entry::Job(JobChange::Cancel { job, now_ms: 0 });
+    log.propose(&cancel);
+    assert!(log.state.jobs.active(job).unwrap().must_stop);
+
+    log.grant(1);
+    log.propose(&cancel);
+    let outcome = log.state.jobs.get(job).unwrap().outcome();
+    assert!(matches!(outcome, Some(JobOutcome::Failed(lost)) if lost.code == "OUTCOME_UNKNOWN"));
+}
+
+#[test]
+fn the_writes_of_a_script_are_forgotten_together() {
+    let mut log = Log::new();
+    for (id, now_ms) in [("a", 0), ("a#2", 5), ("b", 5), ("c", RETENTION_MS + 1)] {
+        let job = log.submit(id, JobType::Statement, "INSERT:1");
+        log.finish(job, JobOutcome::Succeeded("result".into()), now_ms);
+    }
+    let ids = Vec::from_iter(log.state.jobs.all().map(|job| job.request.id.as_str()));
+    assert_eq!(ids, ["c", "b"]);
+}

@@ -44,7 +44,7 @@ function details({ job_id, batch_id, error, progress, activity, waiting_for, dea
 
 function cancelButton({ job_id, kind, table }) {
   // A refresh can move the rows under the pointer, so the question names the job.
-  const question = `Cancel the ${kind} job ${job_id} of table ${table}?`;
+  const question = `Cancel the ${kind} job ${job_id}${table && ` of table ${table}`}?`;
   function check({ state }) {
     if (state === "cancelled") return;
     const reason = isUnfinished({ state }) ? "its commit is already prepared" : `it has already ${state}`;
@@ -59,8 +59,8 @@ function jobCard(title, jobs, now, showsTable) {
   const node = (job) => (job.node_id === null ? muted("none") : code(nodeName(job.node_id)));
   const columns = [
     ["Job", details, "prose job"],
-    ["Kind", (job) => job.kind],
-    showsTable && ["Table", (job) => link(job.table, "tables", job.table, "jobs")],
+    ["Kind", (job) => [job.kind, job.statement && note(job.statement)]],
+    showsTable && ["Table", (job) => (job.table ? link(job.table, "tables", job.table, "jobs") : muted("none"))],
     ["State", (job) => [badge(job.state), job.can_cancel && isUnfinished(job) && cancelButton(job)]],
     ["Node", (job) => [node(job), job.takeovers > 0 && note(plural(job.takeovers, "takeover"))]],
     ["Submitted (UTC)", (job) => [timestamp(job.submitted_ms), note(age(job))]],
@@ -74,7 +74,7 @@ export const jobsPage = (page) => async ({ now }) => {
   const total = (state) => count(jobs.filter((job) => job.state === state).length);
   fill(
     page,
-    heading("Jobs", "Batches by URL, maintenance, exports and spec changes"),
+    heading("Jobs", "Batches by URL, SQL statements, maintenance, exports and spec changes"),
     stats({ Running: total("running"), Queued: total("queued"), Failed: total("failed") }),
     jobCard("Recent jobs", jobs, now, true),
   );

@@ -405,8 +405,10 @@ fn expand_aliases(
                 } else {
                     1
                 };
-                is_random |= as_call(part)
-                    .is_some_and(|(name, _)| ["rand", "random", "uuid"].contains(&name.as_str()));
+                is_random |= as_call(part).is_some_and(|(name, _)| {
+                    ["monotonically_increasing_id", "rand", "random", "uuid"]
+                        .contains(&name.as_str())
+                });
             });
             aliases.insert(
                 alias.value.to_ascii_lowercase(),

@@ -345,7 +345,7 @@ impl Planner<'_> {
         let arguments = self.arguments(arguments).await?;
         match relation.name.join(".").to_ascii_lowercase().as_str() {
             name @ ("read_files" | "cloud_files") => Ok(StreamSource::Files(Box::new(
-                self.file_options(name, &arguments)?.for_stream(),
+                self.file_options(name, &arguments).await?.for_stream(),
             ))),
             "table_changes" => match self.feed_arguments(&arguments)? {
                 (

@@ -49,7 +49,8 @@ impl FileOptions {
             }
         }
         // Spark cannot read a database's text export.
-        if self.rules != FileRules::Warn || self.source.contains_key("text_export") {
+        if self.rules != FileRules::Warn || self.is_lines || self.source.contains_key("text_export")
+        {
             return Ok(());
         }
         let mut inferred = self.columns.clone();

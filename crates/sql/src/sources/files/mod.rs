@@ -4,6 +4,7 @@
 //! are not in the files. `spark` reads CSV and JSON by Spark's rules instead.
 
 mod inference;
+mod lines;
 mod metadata;
 mod options;
 mod rescue;
@@ -58,7 +59,7 @@ impl Files {
         options: &FileOptions,
     ) -> Result<Self> {
         Ok(Self {
-            selected: select(files, options.include.as_deref())?,
+            selected: select(files, options.include.iter().chain(&options.also_include))?,
             listed: None,
             warnings: context.warnings.clone(),
         })
@@ -69,14 +70,16 @@ impl Files {
         // A local pattern is expanded without listing everything above it, if it names files and no directories.
         let is_local =
             host.node().is_none_or(NodeHandle::is_hosted) && !metadata::is_remote(options);
-        let names_files = |pattern: &String| !pattern.contains('/') && pattern.contains('.');
+        let names_files = |pattern: &String| {
+            !pattern.contains('/') && pattern.contains('.') && options.also_include.is_empty()
+        };
         let include = options.include.clone();
         let (path, include) = match is_local && include.as_ref().is_some_and(names_files) {
             true => (options.origin(), None),
             false => (options.path.clone(), include),
         };
         let listed = host.files(&context.session.path(&path)?).await?;
-        let selected = select(listed.files(), include.as_deref())?;
+        let selected = select(listed.files(), include.iter().chain(&options.also_include))?;
         if selected.is_empty() {
             let message = format!("source {}: no files match", options.origin());
             return Err(Error::new(Code::NotFound, message));
@@ -98,6 +101,9 @@ impl Files {
         let reader = Arc::new(Reader::new(self, options, text.is_some())?);
         let part = |file| -> Part {
             let reader = Arc::clone(&reader);
+            if options.is_lines {
+                return Arc::new(move || lines::read(&reader, file));
+            }
             if let Some(text) = text.clone() {
                 return Arc::new(move || spark::read(&reader, &text, file));
             }
@@ -117,24 +123,27 @@ impl Files {
     }
 }
 
-/// The files whose path, or one of whose directories, matches a pattern.
-fn select(files: &[SourceFile], pattern: Option<&str>) -> Result<Arc<[SourceFile]>> {
-    let Some(pattern) = pattern else {
-        return Ok(files.into());
-    };
-    let glob = GlobBuilder::new(pattern).literal_separator(true).build();
-    let glob = glob.map_err(|e| invalid(format!("invalid pattern {pattern}: {}", e.kind())))?;
-    let matcher = glob.compile_matcher();
-    let is_selected = |file: &&SourceFile| {
-        let directories = file
-            .name
-            .match_indices('/')
-            .map(|(end, _)| &file.name[..end]);
-        directories
-            .chain([file.name.as_str()])
-            .any(|path| matcher.is_match(path))
-    };
-    Ok(files.iter().filter(is_selected).cloned().collect())
+/// The files whose path, or one of whose directories, matches each of the patterns.
+fn select<'a>(
+    files: &[SourceFile],
+    patterns: impl Iterator<Item = &'a String>,
+) -> Result<Arc<[SourceFile]>> {
+    let mut selected = files.to_vec();
+    for pattern in patterns {
+        let glob = GlobBuilder::new(pattern).literal_separator(true).build();
+        let glob = glob.map_err(|e| invalid(format!("invalid pattern {pattern}: {}", e.kind())))?;
+        let matcher = glob.compile_matcher();
+        selected.retain(|file| {
+            let directories = file
+                .name
+                .match_indices('/')
+                .map(|(end, _)| &file.name[..end]);
+            directories
+                .chain([file.name.as_str()])
+                .any(|path| matcher.is_match(path))
+        });
+    }
+    Ok(selected.into())
 }
 
 #[derive(Clone)]
@@ -206,11 +215,16 @@ impl Decoder {
         Ok(decoded)
     }
 
-    fn open(&self, file: &SourceFile) -> Result<Chunks> {
+    fn require_unchanged(&self, file: &SourceFile) -> Result<()> {
         // A pipeline's private copy of an object has the stamp of the object.
         if self.files.listed.is_some() || matches!(file.input, SourceInput::Shared(_)) {
             file.require_unchanged()?;
         }
+        Ok(())
+    }
+
+    fn open(&self, file: &SourceFile) -> Result<Chunks> {
+        self.require_unchanged(file)?;
         let (format, scratch) = (file.format.or(self.format), std::env::temp_dir());
         let (plan, name, scratch) = (&self.plan, &file.name, Some(scratch.as_path()));
         match &file.input {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use arrow::datatypes::{DataType, Schema};
+use arrow::datatypes::DataType;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 use tidegate_change::spec::ResolvedSpec;
@@ -14,7 +14,7 @@ use crate::names::RESCUED_DATA;
 use crate::settings::FileRules;
 use crate::sources::FEED_COLUMNS;
 use crate::syntax::types::parse_schema;
-use crate::syntax::{METADATA, MODIFICATION_TIME};
+use crate::syntax::{METADATA, MODIFICATION_TIME, described_columns};
 
 /// Names a column for malformed records, which well-formed files have only if their schema declares it.
 const CORRUPT_RECORD: &str = "columnnameofcorruptrecord";
@@ -86,7 +86,13 @@ pub(crate) struct FileOptions {
     pub(crate) path: String,
     /// A pattern for the files below `path`.
     pub(crate) include: Option<String>,
+    /// Further patterns, which the files of `include` must match too.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(super) also_include: Vec<String>,
     pub(crate) format: Option<String>,
+    /// Whether each line is a row with one string.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_lines: bool,
     /// Names and types of the known columns.
     pub(crate) columns: Vec<(String, String)>,
     /// Whether other columns are ignored instead of inferred.
@@ -161,11 +167,40 @@ impl FileOptions {
                 "singleVariantColumn cannot be combined with a schema",
             ));
         }
+        if options.is_lines {
+            options.require_one_string()?;
+        }
         let rescued = options.rescued.clone();
         options
             .columns
             .retain(|own| Some(&own.0) != rescued.as_ref());
         Ok(options)
+    }
+
+    /// The only column of a text file is `value`, unless a schema names it.
+    fn require_one_string(&mut self) -> Result<()> {
+        self.is_fixed = true;
+        match self.columns.as_slice() {
+            [] => self.put(("value".to_owned(), "string".to_owned())),
+            [(_, type_name)] if type_name == "string" => {}
+            _ => return Err(invalid("a text file has one column, of type STRING")),
+        }
+        Ok(())
+    }
+
+    /// Whether the path has brackets, which may be a pattern or part of a name.
+    pub(crate) fn has_brackets(&self) -> bool {
+        self.path.contains('[')
+    }
+
+    /// Reads the brackets in the path as a pattern.
+    pub(crate) fn with_bracket_pattern(mut self) -> Self {
+        let (base, pattern) =
+            split_at_wildcard(&self.path, self.path.find('[').unwrap_or_default());
+        self.path = base;
+        self.also_include
+            .extend(std::mem::replace(&mut self.include, pattern));
+        self
     }
 
     /// By Spark's rules, a stream that infers its columns rescues the later values that do not fit them.
@@ -199,6 +234,12 @@ impl FileOptions {
             ("format", "json") => self.format = Some("jsonl".to_owned()),
             ("format", format @ ("jsonl" | "ndjson" | "csv" | "parquet" | "avro")) => {
                 self.format = Some(format.to_owned());
+            }
+            ("format", "text") => self.is_lines = true,
+            ("format", "xml" | "orc" | "binaryfile") => {
+                return Err(unsupported(&format!("the format {value}")).with_hint(
+                    "convert the files to JSON or Parquet first, for example with Spark or pandas",
+                ));
             }
             ("schema" | "schemahints", _) => {
                 self.declare(key, value)?;
@@ -245,6 +286,9 @@ impl FileOptions {
             ("pathglobfilter" | "filenamepattern", _) if self.include.is_none() => {
                 self.include = Some(format!("**/{value}"));
             }
+            ("pathglobfilter" | "filenamepattern", _) => {
+                self.also_include.push(format!("**/{value}"));
+            }
             (METADATA, field) => {
                 (self.has_metadata, self.needs_modification_time) =
                     (true, field == MODIFICATION_TIME);
@@ -258,12 +302,17 @@ impl FileOptions {
     fn declare(&mut self, option: &str, text: &str) -> Result<()> {
         // Earlier Spark versions read `"""id INT"""` as three adjacent strings, without the inner quotes.
         let unquoted = text.strip_prefix('"').and_then(|own| own.strip_suffix('"'));
-        let DataType::Struct(fields) = parse_schema(unquoted.unwrap_or(text))? else {
-            return Err(invalid(format!(
-                "{option}: expected columns, such as 'id INT, name STRING'"
-            )));
+        let text = unquoted.unwrap_or(text);
+        let fields = match parse_schema(text) {
+            Ok(DataType::Struct(fields)) => fields,
+            Ok(_) => {
+                return Err(invalid(format!(
+                    "{option}: expected columns, such as 'id INT, name STRING'"
+                )));
+            }
+            Err(error) => described_columns(text).ok_or(error)?,
         };
-        for field in Schema::new(fields).fields() {
+        for field in &fields {
             if has_variant(field.data_type())
                 && types::sql_type_name(field.data_type())?.contains("struct<")
             {
@@ -326,10 +375,10 @@ impl FileOptions {
 
     /// The path with its pattern, which identifies the source of a flow.
     pub(crate) fn origin(&self) -> String {
-        match &self.include {
-            Some(pattern) => format!("{}/{pattern}", self.path.trim_end_matches('/')),
-            None => self.path.clone(),
-        }
+        let patterns = self.include.iter().chain(&self.also_include);
+        patterns.fold(self.path.clone(), |path, pattern| {
+            format!("{}/{pattern}", path.trim_end_matches('/'))
+        })
     }
 
     /// The spec that decodes the files or, without `is_original`, their records as JSON.
@@ -395,7 +444,10 @@ fn split_pattern(path: &str) -> (String, Option<String>) {
     let Some(wildcard) = path.find(['*', '?', '{']) else {
         return (path.to_owned(), None);
     };
-    let wildcard = path[..wildcard].find('[').unwrap_or(wildcard);
+    split_at_wildcard(path, path[..wildcard].find('[').unwrap_or(wildcard))
+}
+
+fn split_at_wildcard(path: &str, wildcard: usize) -> (String, Option<String>) {
     let (base, pattern) = match path[..wildcard].rfind('/') {
         Some(slash) => (&path[..slash.max(1)], &path[slash + 1..]),
         None => (".", path),

@@ -32,7 +32,7 @@ pub(super) struct TextFiles {
 impl TextFiles {
     /// None unless Spark's rules apply, which they do not for formats that have types.
     pub(super) fn of(files: &Files, options: &FileOptions) -> Result<Option<Self>> {
-        if options.rules != FileRules::Spark || options.is_single_variant {
+        if options.rules != FileRules::Spark || options.is_single_variant || options.is_lines {
             return Ok(None);
         }
         let formats = TimeFormats::new(

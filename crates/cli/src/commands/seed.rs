@@ -1,0 +1,45 @@
+//! `tidegate table seed`
+
+use arrow::array::AsArray;
+use clap::Args;
+use tidegate_change::Result;
+
+use crate::context::Context;
+use crate::edition;
+
+/// Arguments of `table seed`.
+#[derive(Debug, Args)]
+pub(crate) struct Arguments {
+    /// Table name.
+    table: String,
+    /// The path or URL of a Delta table.
+    #[arg(required_unless_present = "query")]
+    location: Option<String>,
+    /// A query instead, which can rename, filter or correct the rows.
+    #[arg(long, value_name = "SQL", conflicts_with = "location")]
+    query: Option<String>,
+    /// A table takes the seed of each name once, so the command is safe to repeat.
+    #[arg(long, default_value = "seed")]
+    name: String,
+}
+
+pub(crate) async fn run(context: &Context, arguments: &Arguments) -> Result<()> {
+    // The statement would create a missing table, without keys.
+    context.backend().sources(&arguments.table).await?;
+
+    let quoted = |name: &str| format!("`{}`", name.replace('`', "``"));
+    let table = Vec::from_iter(arguments.table.split('.').map(quoted)).join(".");
+    let rows = match &arguments.location {
+        Some(location) => format!("SELECT * FROM delta.{}", quoted(location)),
+        None => arguments.query.clone().unwrap_or_default(),
+    };
+    let name = quoted(&arguments.name);
+    let statement = format!("CREATE FLOW {name} AS INSERT INTO ONCE {table} BY NAME\n{rows}");
+
+    let mut result = edition::query(context, statement).await?;
+    while let Some(batch) = result.next_batch().await? {
+        let lines = batch.column(0).as_string::<i32>();
+        lines.iter().flatten().for_each(|line| context.say(line));
+    }
+    Ok(())
+}
