@@ -21,7 +21,7 @@ def test_script(any_cli, script):
         any_cli.run("verify", table["name"], "--index")
 
 
-@pytest.mark.parametrize("page", ["sql.md", "sql-pipelines.md", "migrating-from-databricks.md"])
+@pytest.mark.parametrize("page", ["sql.md", "sql-pipelines.md", "existing-tables.md", "migrating-from-databricks.md"])
 @pytest.mark.core
 def test_the_manual(repo, page):
     subprocess.run([sys.executable, repo / "tests/e2e/docs/transcript.py", repo / "docs" / page], check=True)
