@@ -53,6 +53,7 @@ nav:
       - Tables:
           - semantics.md
           - history.md
+          - existing-tables.md
           - snapshots.md
           - column-changes.md
           - expectations.md
@@ -82,6 +83,7 @@ nav:
           - monitoring.md
           - notifications.md
           - jobs.md
+          - schedulers.md
           - maintenance.md
           - upgrading.md
       - Personal data:
