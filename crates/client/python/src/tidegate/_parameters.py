@@ -3,7 +3,7 @@
 import numbers
 import re
 import sys
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from datetime import date, datetime, time, timedelta, timezone
 from decimal import Decimal
 from typing import Any
@@ -13,7 +13,7 @@ _TOKEN = re.compile(
     r"""
     \b[rR]'[^']*' | \b[rR]"[^"]*"
     | '(?:[^'\\]|\\.)*'? | "(?:[^"\\]|\\.)*"? | `[^`]*`?
-    | --[^\n]* | /\* | \?
+    | --[^\n]* | /\*
     """,
     re.VERBOSE | re.DOTALL,
 )
@@ -26,7 +26,7 @@ def bind(statement: str, parameters: Sequence[object]) -> str:
     """Replaces each `?` outside strings, quoted names and comments."""
     if isinstance(parameters, str | bytes | Mapping):
         raise TypeError(f"expected a sequence of parameters, found {type(parameters).__name__}")
-    markers = list(_markers(statement))
+    markers = [marker.start() for marker in re.finditer(r"\?", blank_text(statement))]
     if len(markers) != len(parameters):
         raise ValueError(f"expected {len(markers)} parameters, one for each ?, found {len(parameters)}")
     parts, start = [], 0
@@ -36,13 +36,18 @@ def bind(statement: str, parameters: Sequence[object]) -> str:
     return " ".join([*parts, statement[start:]])
 
 
-def _markers(statement: str) -> Iterator[int]:
+def blank_text(statement: str) -> str:
+    """Replaces strings, quoted names and comments with as many spaces, which leaves the code in its place."""
+    parts: list[str] = []
     position = comment_depth = 0
     while token := (_COMMENT_DELIMITER if comment_depth else _TOKEN).search(statement, position):
+        code = "" if comment_depth else statement[position : token.start()]
+        parts.append(code.ljust(token.end() - position))
         position = token.end()
         comment_depth += {"/*": 1, "*/": -1}.get(token[0], 0)
-        if token[0] == "?":
-            yield token.start()
+
+    rest = "" if comment_depth else statement[position:]
+    return "".join([*parts, rest]).ljust(len(statement))
 
 
 def _native(value: Any) -> object:
