@@ -5,7 +5,7 @@ import os
 import pytest
 from transcript import follow
 
-WALKTHROUGHS = ["python.md", "expectations.md", "python-pipelines.md", "open-tables.md", "jobs.md"]
+WALKTHROUGHS = ["python.md", "expectations.md", "python-pipelines.md", "open-tables.md", "jobs.md", "schedulers.md"]
 
 
 @pytest.mark.parametrize("page", WALKTHROUGHS)
