@@ -15,7 +15,8 @@ def check(binary, directory):
     node = LocalNode(directory / "data", binary, None)
     os.environ["AIRFLOW_HOME"] = str(directory)
     os.environ["AIRFLOW_CONN_TIDEGATE_DEFAULT"] = json.dumps({"host": node.endpoint, "password": node.token})
-    from tidegate.airflow import TaskDeferred, TidegateApplyOperator
+    from tidegate.airflow import TidegateApplyOperator
+    from tidegate.airflow._sdk import TaskDeferred
 
     lake = tidegate.connect(node.endpoint, token=node.token)
     lake.create_table({"name": "t", "keys": ["id"], "sequence_by": "seq"})

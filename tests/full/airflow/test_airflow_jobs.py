@@ -3,52 +3,23 @@
 import asyncio
 import json
 import subprocess
-import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
 import tidegate
-from airflow_rig import running_airflow
+from airflow_rig import deferred_trigger, first_event, running_airflow
+from held_store import held_store
 
 SCHEMA = [{"name": "id", "type": "long"}, {"name": "seq", "type": "long"}]
-EVENT = b'{"id": 1, "seq": 1}\n'
 
 
 @pytest.fixture
 def store():
-    """An S3 endpoint whose every object is one event. It holds all requests but HEAD until `release` is set."""
-    is_held, release = threading.Event(), threading.Event()
-
-    class Handler(BaseHTTPRequestHandler):
-        def do_HEAD(self):
-            self.send_response(206 if "range" in self.headers else 200)
-            self.send_header("content-length", str(len(EVENT)))
-            self.send_header("content-range", f"bytes 0-{len(EVENT) - 1}/{len(EVENT)}")
-            self.send_header("etag", '"1"')
-            self.send_header("last-modified", "Thu, 01 Jan 2026 00:00:00 GMT")
-            self.end_headers()
-
-        def do_GET(self):
-            is_held.set()
-            release.wait()
-            self.do_HEAD()
-            self.wfile.write(EVENT)
-
-        do_PUT = do_POST = do_DELETE = do_GET
-
-    with ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server:
-        threading.Thread(target=server.serve_forever, daemon=True).start()
-        env = {"AWS_ENDPOINT": f"http://127.0.0.1:{server.server_port}", "AWS_ALLOW_HTTP": "true"}
-        env |= {"AWS_ACCESS_KEY_ID": "test", "AWS_SECRET_ACCESS_KEY": "test", "AWS_REGION": "us-east-1"}
-        env |= {f"TIDEGATE_{setting}_PREFIXES": "s3://landing/" for setting in ("SOURCES", "EXPORTS")}
-        env["TIDEGATE_STORES_RETRY_TIMEOUT"] = "15m"
-        yield SimpleNamespace(env=env, is_held=is_held, release=release)
-        release.set()
-        server.shutdown()
+    with held_store() as held:
+        yield held
 
 
 @pytest.fixture
@@ -86,38 +57,22 @@ def context(try_number, max_tries=9, task_id="t"):
     return {"ti": SimpleNamespace(**ids, try_number=try_number, max_tries=max_tries)}
 
 
-def deferred_trigger(operators, task, context):
-    """Returns the trigger as the triggerer would rebuild it."""
-    with pytest.raises(operators.TaskDeferred) as deferred:
-        task.execute(context)
-    path, arguments = deferred.value.trigger.serialize()
-    return getattr(operators, path.removeprefix("tidegate.airflow."))(**json.loads(json.dumps(arguments)))
-
-
-def first_event(trigger):
-    async def wait():
-        return [event.payload async for event in trigger.run()]
-
-    [event] = asyncio.run(wait())
-    return event
-
-
 def test_a_retry_attaches_to_a_job_unless_it_failed(operators, lake):
     def task():
         options = {"kind": "export", "options": {"location": "s3://landing/out/"}, "defer_after": 0}
         return operators.TidegateJobOperator(task_id="t", table="export", retries=9, poll_interval=0.1, **options)
 
-    first = deferred_trigger(operators, task(), context(1))
-    assert deferred_trigger(operators, task(), context(2)).job_id == first.job_id
+    first = deferred_trigger(task(), context(1))
+    assert deferred_trigger(task(), context(2)).job_id == first.job_id
     # Another task shares the job, and leaves it running when it is killed.
-    other = deferred_trigger(operators, task(), context(1, task_id="other"))
+    other = deferred_trigger(task(), context(1, task_id="other"))
     asyncio.run(other.on_kill())
     assert (other.job_id, [job.finished for job in lake.jobs()]) == (first.job_id, [False])
 
     asyncio.run(first.on_kill())
     with pytest.raises(tidegate.TidegateError, match="CANCELLED"):
         task().execute_complete({}, first_event(first))
-    third = deferred_trigger(operators, task(), context(3))
+    third = deferred_trigger(task(), context(3))
     assert [(job.id, job.finished) for job in lake.jobs()] == [(third.job_id, False), (first.job_id, True)]
 
 
@@ -167,7 +122,7 @@ def test_a_batch_is_one_job_through_a_retry_and_its_coordinators_death(
     cluster = start_cluster(env=store.env)
     # Airflow 2 lets an operator execute only in the main thread.
     with connect(*cluster.nodes) as lake, ThreadPoolExecutor() as pool:
-        trigger = deferred_trigger(operators, task(defer_after=0, poll_interval=0.1), context(1))
+        trigger = deferred_trigger(task(defer_after=0, poll_interval=0.1), context(1))
         [job] = lake.jobs("batch")
         killed = pool.submit(kill_the_owner, job)
         retried = task(deferrable=False).execute(context(2))

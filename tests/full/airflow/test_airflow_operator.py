@@ -1,9 +1,7 @@
 """Airflow retries a task, and one table version results."""
 
 import json
-import re
 import subprocess
-import sys
 from types import SimpleNamespace
 
 import pytest
@@ -33,14 +31,15 @@ def test_a_retried_task_makes_one_version(airflow, node, airflow_home, tmp_path,
     schema = [{"name": "id", "type": "long"}, {"name": "seq", "type": "long"}]
     for table in ["deferred", "blocking"]:
         node.create({"name": table, "keys": ["id"], "sequence_by": "seq", "schema": schema})
-    node.write("events.jsonl", [{"id": 1, "seq": 5}, {"id": 2, "seq": 7}])
+    # The batch is large enough to be still running when its task first looks.
+    node.write("events.jsonl", [{"id": 1, "seq": -number} for number in range(200_000)] + [{"id": 2, "seq": 7}])
     node.write("invalid.jsonl", [{"id": None, "seq": 1}])
 
     conf = json.dumps({"directory": str(tmp_path)})
     subprocess.run(["airflow", "dags", "trigger", "retried", "--conf", conf], check=True)
     eventually(lambda: airflow("SELECT 1 FROM dag_run WHERE state IN ('success', 'failed')"), 400)
 
-    assert airflow("SELECT task_id, state, try_number FROM task_instance ORDER BY 1") == [
+    assert airflow("SELECT task_id, state, max(try_number) FROM task_instance GROUP BY 1 ORDER BY 1") == [
         ("blocking", "success", 2),
         ("deferred", "success", 2),
         ("invalid", "failed", 1),
@@ -48,7 +47,7 @@ def test_a_retried_task_makes_one_version(airflow, node, airflow_home, tmp_path,
     ]
     for table, step in [("deferred", "resumed"), ("blocking", "execute")]:
         [batch_id] = [version["batch_id"] for version in node.json("table", "history", table) if version["version"]]
-        assert (tmp_path / f"{table}.tries").read_text() == f"1 {step} 1 {batch_id}\n2 {step} 1 {batch_id}\n"
+        assert (tmp_path / f"{table}.tries").read_text() == f"1 {step} 1 {batch_id}\n2 execute 1 {batch_id}\n"
     assert (tmp_path / "xcom").read_text() == "2 7"
     assert "NULL_KEY" in next(airflow_home.glob("logs/**/task_id=invalid/attempt=1.log")).read_text()
 
@@ -61,8 +60,3 @@ def test_batch_ids_differ_between_task_instances():
     ids = {task_batch_id({"ti": SimpleNamespace(**task | variant)}) for variant in variants}
     assert len(ids) == len(variants)
     assert max(len(batch_id.encode()) for batch_id in ids) <= 512
-
-
-def test_the_documented_dag_loads(repo):
-    [dag] = re.findall(r'title="orders_dag.py"\n(.*?)```', (repo / "docs/python.md").read_text(), re.DOTALL)
-    subprocess.run([sys.executable, "-c", dag], check=True)

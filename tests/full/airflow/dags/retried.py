@@ -33,4 +33,5 @@ with DAG("retried", params={"directory": ""}, is_paused_upon_creation=False):
     retry = {"retries": 1, "retry_delay": timedelta(seconds=1)}
     record(FailsAfterCommit(task_id="deferred", table="deferred", sources=events, defer_after=0, **retry).output)
     FailsAfterCommit(task_id="blocking", table="blocking", sources=f"file://{events}", deferrable=False, **retry)
-    TidegateApplyOperator(task_id="invalid", table="blocking", sources="{{ params.directory }}/invalid.jsonl")
+    invalid = "{{ params.directory }}/invalid.jsonl"
+    TidegateApplyOperator(task_id="invalid", table="blocking", sources=invalid, **retry)
