@@ -148,8 +148,12 @@ impl Client {
         let request = to_json("a put", &put_request(options, self.snapshot.clone()))?;
         let paths: Option<Vec<(String, PathBuf)>> = files.iter().map(path_of).collect();
         let Some(paths) = paths else {
-            // The one try is not wasted on a node that is not there.
-            self.cluster_status().await?;
+            // The one try is not wasted on a node that is not there. A node that refuses to tell its status is there.
+            if let Err(error) = self.cluster_status().await
+                && error.code() != Code::PermissionDenied
+            {
+                return Err(error);
+            }
             // A stream is gone once it was read: one try.
             let once = std::sync::Mutex::new(Some(files));
             let call = |channel| {

@@ -72,7 +72,7 @@ pub use order::{
 pub use parquet_file::LegacyCalendar;
 pub use paths::{
     STAGING_DIRECTORY, SUCCESS_MARKER, finished_name, is_data_file, is_unfinished, looks_empty,
-    missing_parts, part_series, partitions_above, uncompressed_name,
+    missing_parts, part_series, partitions_above, partitions_below, uncompressed_name,
 };
 pub use plan::{DecodePlan, Decoded};
 pub use rows::NANOSECONDS;

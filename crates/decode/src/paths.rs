@@ -168,6 +168,12 @@ pub fn partitions_above(name: &str, path: &Path) -> Vec<String> {
         .collect()
 }
 
+/// The names and values of the partition directories in a file's name, outermost first.
+pub fn partitions_below(name: &str) -> impl Iterator<Item = (String, Option<Arc<str>>)> {
+    let directories = path_values(name, None).into_iter().rev();
+    directories.map(|directory| (directory.name, directory.value))
+}
+
 /// A column value given by a directory name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct PathValue {

@@ -11,6 +11,8 @@ use tidegate_change::{Code, Error, Result, TableSpec, types};
 use crate::Compiled;
 use crate::spark::{AnsiMode, CastMode, convert};
 
+const REMEDY: &str = "correct the row; or drop the column, or replace the table with an expression that accepts the row, such as try_cast";
+
 /// The compiled generated columns of a table.
 #[derive(Debug, Default)]
 pub struct GeneratedColumns(Vec<ColumnFormula>);
@@ -109,13 +111,16 @@ impl ColumnFormula {
     fn values(&self, rows: &RecordBatch) -> Result<ArrayRef> {
         let name = &self.name;
         let values = self.expression.evaluate(rows);
-        let values = values.map_err(|e| e.context(format!("generated column {name}")))?;
+        let values = values.map_err(|e| {
+            e.context(format!("generated column {name}"))
+                .with_hint(REMEDY)
+        })?;
         // The cause is left out, because it quotes the value.
         convert(&values, &self.data_type, CastMode::Store).or_else(|_| {
             let type_name = types::type_name(&self.data_type)?;
             let message =
                 format!("generated column {name}: a value does not fit its type {type_name}");
-            Err(Error::new(Code::InvalidValue, message))
+            Err(Error::new(Code::InvalidValue, message).with_hint(REMEDY))
         })
     }
 }

@@ -44,3 +44,11 @@ def test_a_partial_update_does_not_fill_the_null_of_a_loaded_version(cli):
     cli.create(SPEC | {"name": "t", "ignore_null_updates": True})
     cli.run("table", "seed", "t", "--query", "SELECT * FROM old")
     assert cli.rows("t") == history_of(earlier)
+
+
+def test_a_deleted_row_is_not_loaded_as_a_live_one(cli):
+    cli.create(SPEC | {"name": "t", "stored_as_scd_type": 1, "delete_mode": "soft"})
+    rows = "SELECT * FROM VALUES (1, 'Oslo', false), (2, 'Lima', true) AS old (id, city, is_deleted)"
+    assert "a deleted row" in cli.fails("table", "seed", "t", "--query", rows)
+    cli.run("table", "seed", "t", "--query", f"{rows} WHERE NOT is_deleted")
+    assert [(row["id"], row["is_deleted"]) for row in cli.rows("t")] == [(1, False)]

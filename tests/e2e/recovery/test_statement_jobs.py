@@ -21,7 +21,10 @@ def test_only_a_statement_with_a_retry_id_outlives_its_client(start_cluster, eve
     meta, compute = cluster.nodes[0], cluster.start_compute("compute")
     meta.run("sql", "CREATE TABLE big AS SELECT id FROM range(260000); CREATE TABLE t (n BIGINT)")
 
-    clients = [start(meta, f"INSERT INTO t {ENDLESS}"), start(meta, "--retry-id", "kept", f"CREATE TABLE u AS {ENDLESS}")]
+    clients = [
+        start(meta, f"INSERT INTO t {ENDLESS}"),
+        start(meta, "--retry-id", "kept", f"CREATE TABLE u AS {ENDLESS}"),
+    ]
     eventually(lambda: states(meta) == ["running"] * 2 and 'object="t"' in compute.log.read_text())
     for client in clients:
         client.kill()
@@ -42,6 +45,7 @@ def test_a_retry_skips_the_writes_that_have_succeeded(any_cli):
     for _ in range(2):
         any_cli.run("sql", "--retry-id", "night", script)
     assert sorted(row["n"] for row in any_cli.json("read", "t")) == [1, 2]
+    assert "BATCH_CONTENT_MISMATCH" in any_cli.fails("sql", "--retry-id", "night", f"USE other; {script}")
 
 
 def test_a_retry_runs_a_write_again_whose_node_was_killed(serve, eventually):

@@ -5,13 +5,14 @@ from history_samples import SPEC, draw_events, history_of
 from session import start_spark
 from support.sample_seed import SEED
 
-# Each event closes the current version of its key. Its copy without `merge_key` matches nothing, and opens the next one.
+# Each event closes its key's current version. Its copy without `merge_key` matches nothing, and opens the next one.
 MERGE_EVENTS = """
 MERGE INTO delta.`{path}` t
 USING (SELECT id AS merge_key, * FROM events UNION ALL SELECT NULL, * FROM events) s
 ON t.id = s.merge_key AND t.__END_AT IS NULL
 WHEN MATCHED THEN UPDATE SET __END_AT = s.seq
-WHEN NOT MATCHED AND s.merge_key IS NULL AND s.city IS DISTINCT FROM 'gone' THEN INSERT VALUES (s.id, s.city, s.seq, NULL)
+WHEN NOT MATCHED AND s.merge_key IS NULL AND s.city IS DISTINCT FROM 'gone'
+THEN INSERT VALUES (s.id, s.city, s.seq, NULL)
 """
 COLUMNS = "id BIGINT, city STRING, __START_AT BIGINT, __END_AT BIGINT"
 

@@ -13,6 +13,7 @@ use std::sync::Arc;
 
 use tidegate_change::mutants::{Mutant, is_on};
 use tidegate_change::sequence::SequenceBytes;
+use tidegate_change::spec::TableMode;
 use tidegate_change::spec::layout::SequenceSource;
 use tidegate_change::{Error, Result};
 use tidegate_delta::actions::{Action, DomainMetadata};
@@ -261,8 +262,9 @@ impl Composer {
         let encoder = &table.encoder;
         let before: Option<SequenceBytes> = sequence_from_json(encoder, &table.progress.watermark)?
             .filter(|_| !is_on(Mutant::WatermarkFalls));
-        // Tables without a sequence have none to remember (R-W1).
-        let has_sequence = table.layout.sequence_by != SequenceSource::None;
+        // Tables without a sequence have none to remember (R-W1). The next snapshot must follow the bounds of a seed.
+        let has_sequence = table.layout.sequence_by != SequenceSource::None
+            || table.resolved.spec.mode == TableMode::Snapshot;
         let greatest = self.merged.max_sequence.clone().filter(|_| has_sequence);
         let watermark = before.max(greatest).max(numbers.max_truncate.clone());
         let watermark = watermark.max(numbers.snapshot.clone());

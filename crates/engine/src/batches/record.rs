@@ -111,7 +111,9 @@ impl BatchRecord {
             "table {}: batch {} is running with different content (digest {})",
             self.table, self.batch_id, self.input_digest
         );
-        Err(Error::new(Code::BatchContentMismatch, message))
+        Err(Error::new(Code::BatchContentMismatch, message).with_hint(
+            "use another batch id; with new_files, submit again when that batch has ended",
+        ))
     }
 
     pub fn set(&self, status: BatchStatus) {

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use tidegate_apply::work::{SourceFile, SourceInput};
 use tidegate_change::spec::TableMode;
 use tidegate_change::{BatchId, Code, Digest, Error, Result, Warning, WarningCode};
+use tidegate_decode::partitions_below;
 use tidegate_delta::actions::DomainMetadata;
 use tidegate_delta::stored::DomainName;
 use tidegate_delta::{Domain, SidePath, TableRoot};
@@ -32,15 +33,17 @@ struct LoadRecord {
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 struct AppliedFiles {
-    /// For each file, the digest of its name, two tabs and its version.
+    /// For each file, its `prefix` and `place`, two tabs and its version.
     entries: Vec<String>,
 }
 
 /// A submitted file.
 #[derive(Clone, Debug)]
 struct FileVersion {
-    /// The beginning of its entry, which identifies its name.
+    /// The digest of its last name and its partition directories, which do not depend on the source that reaches it.
     prefix: String,
+    /// The digest of its name below the source. Only a file with the same place can be a changed one.
+    place: String,
     /// The size and entity tag of an object, or the digest of any other file.
     version: String,
 }
@@ -56,21 +59,29 @@ enum FileStanding {
 
 impl FileVersion {
     fn entry(&self, keys: &DigestKeys) -> String {
-        let Self { prefix, version } = self;
+        let Self {
+            prefix,
+            place,
+            version,
+        } = self;
         if keys.is_empty() {
-            return format!("{prefix}{version}");
+            return format!("{prefix}{place}\t\t{version}");
         }
-        format!("{prefix}{}", keys.stored(Digest::of(version.as_bytes())))
+        format!(
+            "{prefix}{place}\t\t{}",
+            keys.stored(Digest::of(version.as_bytes()))
+        )
     }
 
     /// How the file compares with an entry; None if that has another name.
     fn compare(&self, entry: &str, keys: &DigestKeys) -> Option<FileStanding> {
-        let stored = entry.strip_prefix(&self.prefix)?;
+        let (place, stored) = entry.strip_prefix(&self.prefix)?.split_once("\t\t")?;
         let keyed = stored.split(' ').next().and_then(Digest::from_hex);
         let forms = keys.forms(Digest::of(self.version.as_bytes()));
         Some(match keyed {
             _ if stored == self.version => FileStanding::Applied,
             Some(digest) if forms.contains(&digest) => FileStanding::Applied,
+            _ if place != self.place => FileStanding::New,
             Some(digest) if keys.has_lost_key(digest) => FileStanding::Incomparable,
             _ => FileStanding::Changed,
         })
@@ -149,8 +160,16 @@ async fn versions_of(sources: &SourceSet) -> Result<Vec<FileVersion>> {
                 digest_of(std::slice::from_ref(file), &|| false)?
             ),
         };
-        let prefix = format!("{}\t\t", Digest::of(file.name.as_bytes()));
-        Ok(FileVersion { prefix, version })
+        let below = partitions_below(&file.name)
+            .map(|(name, value)| format!("{name}={}", value.as_deref().unwrap_or_default()));
+        let mut parts = Vec::from_iter(below.chain(file.partitions_above()));
+        parts.sort_unstable();
+        parts.extend(file.name.rsplit('/').next().map(str::to_owned));
+        Ok(FileVersion {
+            prefix: Digest::of(parts.join("/").as_bytes()).to_string(),
+            place: Digest::of(file.name.as_bytes()).to_string(),
+            version,
+        })
     };
     let files = sources.files.clone();
     tokio::task::spawn_blocking(move || files.iter().map(version_of).collect())
@@ -298,7 +317,8 @@ mod tests {
         let version = |text: &&str| {
             let (name, version) = text.split_once('=').unwrap();
             FileVersion {
-                prefix: format!("{name}\t\t"),
+                prefix: format!("{}:", name.rsplit('/').next().unwrap()),
+                place: name.to_owned(),
                 version: version.to_owned(),
             }
         };
@@ -318,6 +338,16 @@ mod tests {
         let (mut list, keys) = (AppliedFiles::default(), DigestKeys::default());
         add(&mut list, &["part=1"], &keys);
         assert_eq!(add(&mut list, &["part=2", "part=1"], &keys), [New, Applied]);
+    }
+
+    #[test]
+    fn a_file_is_recognized_from_another_source_directory() {
+        let (mut list, keys) = (AppliedFiles::default(), DigestKeys::default());
+        add(&mut list, &["east/part=1"], &keys);
+        assert_eq!(
+            add(&mut list, &["part=1", "west/part=2"], &keys),
+            [Applied, New]
+        );
     }
 
     #[test]

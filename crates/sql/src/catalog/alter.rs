@@ -28,23 +28,24 @@ pub(crate) async fn alter_table(
     table: &str,
     changes: &TableDefinition,
 ) -> Result<Outcome> {
-    let derive = |stored: &ResolvedSpec| {
-        let mut spec = stored.spec.clone();
-        if !changes.columns.is_empty() {
-            let columns = stored.columns.iter().map(|known| known.column.clone());
-            spec.schema = Some(columns.collect());
-            if let Some(kept) = &mut spec.column_list {
-                kept.extend(changes.columns.iter().map(|column| column.name.clone()));
-            }
+    change_spec(writer, table, &|stored| altered_spec(stored, changes)).await
+}
+
+pub(crate) fn altered_spec(stored: &ResolvedSpec, changes: &TableDefinition) -> Result<TableSpec> {
+    let mut spec = stored.spec.clone();
+    if !changes.columns.is_empty() {
+        let columns = stored.columns.iter().map(|known| known.column.clone());
+        spec.schema = Some(columns.collect());
+        if let Some(kept) = &mut spec.column_list {
+            kept.extend(changes.columns.iter().map(|column| column.name.clone()));
         }
-        for key in changes.inert_in(&stored.spec).keys() {
-            spec.properties.remove(key);
-        }
-        changes
-            .apply_to(spec)
-            .map(|spec| changes.with_key_rule(spec))
-    };
-    change_spec(writer, table, &derive).await
+    }
+    for key in changes.inert_in(&stored.spec).keys() {
+        spec.properties.remove(key);
+    }
+    changes
+        .apply_to(spec)
+        .map(|spec| changes.with_key_rule(spec))
 }
 
 pub(crate) async fn change_spec(

@@ -12,7 +12,7 @@ use tidegate_engine::Reader;
 use tidegate_engine::lineage::VIEW_PREFIX;
 
 use crate::session::View;
-pub(crate) use alter::{alter_table, change_spec, warn_of_downgrade};
+pub(crate) use alter::{alter_table, altered_spec, change_spec, warn_of_downgrade};
 pub(crate) use dependents::warn_of_dependents;
 pub(crate) use history::history;
 

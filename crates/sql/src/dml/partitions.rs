@@ -85,7 +85,7 @@ async fn constant(
 pub(super) fn check_assigned(target: &Target, assigned: &[(String, Expr)]) -> Result<()> {
     let is_omitted = |column: &&String| {
         let mut names = assigned.iter().map(|(name, _)| name);
-        !names.any(|name| name.eq_ignore_ascii_case(column))
+        !target.is_generated(column) && !names.any(|name| name.eq_ignore_ascii_case(column))
     };
     match target.partition_columns().iter().find(is_omitted) {
         Some(column) if target.overwrites_dynamically => Err(invalid(format!(

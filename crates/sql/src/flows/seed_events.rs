@@ -32,20 +32,26 @@ use crate::syntax::{Fragment, quote_name, quote_text};
 
 /// An error shows this many rows. More would not help to find the cause.
 const EXAMPLES_MAX: usize = 3;
+const SOFT_DELETE_COLUMNS: [&str; 2] = ["is_deleted", "deleted_at"];
 
 /// The columns of some rows that a table must gain before it takes them.
 pub(super) fn lacking_columns(table: &ResolvedSpec, rows: &Schema) -> Schema {
     let history = HistoryLayout::of(&table.spec);
-    let is_bound = |name: &str| {
+    let marks = SOFT_DELETE_COLUMNS
+        .iter()
+        .filter(|_| table.spec.is_soft_delete());
+    let is_derived = |name: &str| {
         history
             .iter()
             .flat_map(HistoryLayout::names)
+            .map(String::as_str)
+            .chain(marks.clone().copied())
             .any(|own| own.eq_ignore_ascii_case(name))
     };
     let fields = rows.fields().iter().map(|field| field.as_ref().clone());
     let mut lacking = Vec::from_iter(fields.filter(|field| {
         let name = field.name();
-        table.find_column(name).is_none() && !table.is_dropped(name) && !is_bound(name)
+        table.find_column(name).is_none() && !table.is_dropped(name) && !is_derived(name)
     }));
 
     // If the table has no columns yet, the bounds show the type of its sequence.
@@ -69,6 +75,8 @@ pub(super) struct SeedPlan {
     columns: Vec<String>,
     /// The SQL of a row's own sequence, if it has the columns.
     sequence: Option<String>,
+    /// The SQL that is true for a row which is marked as deleted.
+    is_deleted: &'static str,
 }
 
 impl SeedPlan {
@@ -108,7 +116,10 @@ impl SeedPlan {
             Some(OneOrMany::Many(_)) => format!("struct({members})"),
             _ => members,
         };
+        let [mark, _] = SOFT_DELETE_COLUMNS;
+        let has_mark = table.spec.is_soft_delete() && find_column(rows, mark).is_ok();
         Ok(Self {
+            is_deleted: if has_mark { mark } else { "false" },
             table: name.clone(),
             columns: stored
                 .map(|column| column.name.clone())
@@ -135,9 +146,11 @@ impl SeedPlan {
         let own = typed(self.sequence.as_deref().unwrap_or("NULL"));
 
         let Some(history) = &self.layout.history else {
+            let is_deleted = self.is_deleted;
             let select = format!(
                 "SELECT {columns},
-                   CASE WHEN {null_key} THEN 'a NULL key' WHEN count(*) OVER (PARTITION BY {keys}) > 1 THEN 'a duplicate key' END
+                   CASE WHEN {null_key} THEN 'a NULL key' WHEN count(*) OVER (PARTITION BY {keys}) > 1 THEN 'a duplicate key'
+                        WHEN {is_deleted} THEN 'a deleted row, which the query must leave out,' END
                      || ' in ' || to_json(struct({keys})) AS _seed_problem,
                    {own} AS _seed_start
                  FROM ("
@@ -159,7 +172,8 @@ impl SeedPlan {
             }
             None => quote_name(&history.end),
         };
-        let window = format!("OVER (PARTITION BY {keys} ORDER BY _seed_start)");
+        let window =
+            format!("OVER (PARTITION BY {keys} ORDER BY _seed_start ROWS UNBOUNDED PRECEDING)");
         // An upsert cannot set such a column to NULL, so a delete at the same sequence clears it first.
         let ignoring = self.layout.columns.iter().filter(|column| {
             column.role == ColumnRole::Payload { ignore_null: true }

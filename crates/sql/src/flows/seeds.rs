@@ -7,6 +7,7 @@ use std::fs::File;
 use std::path::Path;
 
 use futures::FutureExt;
+use tidegate_change::spec::alter::alter;
 use tidegate_change::spec::{ResolvedSpec, SchemaEvolution, TableMode};
 use tidegate_change::{BatchResult, Error, Result, TableSpec};
 use tidegate_engine::embedded::seeds::SeedBatch;
@@ -18,8 +19,8 @@ use tidegate_stream::host::record_inputs;
 use super::batches::ONCE_PREFIX;
 use super::seed_events::{SeedPlan, lacking_columns};
 use super::target::Target;
-use crate::catalog::alter_table;
 use crate::catalog::spec::columns_of;
+use crate::catalog::{alter_table, altered_spec};
 use crate::context::Context;
 use crate::error::invalid;
 use crate::plan::Planner;
@@ -57,29 +58,39 @@ pub(super) async fn load(
     let columns = planner.result_schema(&plan)?;
     record_inputs(&options.view_counts, planner.lineage(&plan)?.inputs);
 
-    let lacking = columns_of(&lacking_columns(stored, &columns))?;
-    if let Some(column) = lacking.first() {
+    let added = TableDefinition {
+        columns: columns_of(&lacking_columns(stored, &columns))?,
+        ..TableDefinition::default()
+    };
+    let mut widened = stored.clone();
+    if let Some(column) = added.columns.first() {
+        let hint =
+            "leave that column out of the query, or declare it under `schema` in the table's spec";
         if stored.spec.schema_evolution == SchemaEvolution::None && !stored.columns.is_empty() {
             return Err(
-                invalid(format!("table {table} has no column {}", column.name))
-                    .with_hint("leave it out of the query, or add it to the table"),
+                invalid(format!("table {table} has no column {}", column.name)).with_hint(hint),
             );
         }
-        let added = TableDefinition {
-            columns: lacking,
-            ..TableDefinition::default()
-        };
-        let altered = alter_table(&writer, table, &added).await;
-        altered.map_err(|error| {
-            error.with_hint("declare the columns of the events under `schema` in the table's spec")
-        })?;
+        let altered = altered_spec(stored, &added).and_then(|spec| alter(stored, spec));
+        widened = altered.map_err(|error| error.with_hint(hint))?;
     }
 
-    let stored = context.engine.host.reader().await?.resolved(table).await?;
+    // The table gains its columns only if the rows are valid.
     let scratch = writer.scratch_directory()?;
     let path = scratch.path().join("seed");
     let sequence = stored.spec.sequence_by.as_ref().map(|by| by.names());
-    stage(context, &stored, query, sequence.unwrap_or_default(), &path).await?;
+    stage(
+        context,
+        &widened,
+        query,
+        sequence.unwrap_or_default(),
+        &path,
+    )
+    .await?;
+    if !added.columns.is_empty() {
+        alter_table(&writer, table, &added).await?;
+    }
+
     let batch = SeedBatch {
         path,
         replacement: None,

@@ -392,7 +392,11 @@ impl Events {
                 .collect();
         }
         let spec = self.spec(base, fields, target)?;
-        let hint = "a table keeps the clauses of its first run; drop it, then run all of its flows in one script";
+        let hint = if stored.spec.sequence_by.is_none() && spec.mode != stored.spec.mode {
+            "to continue from its rows, give the flow a new streaming table, and load them into that with INSERT INTO ONCE"
+        } else {
+            "a table keeps the clauses of its first run; drop it, then run all of its flows in one script"
+        };
         alter::alter(stored, spec.clone()).map_err(|error| error.with_hint(hint))?;
         Ok(spec)
     }

@@ -22,6 +22,7 @@ use tokio::task::JoinHandle;
 
 use super::{Step, stored_result};
 use crate::context::Context;
+use crate::delegation::to_json;
 use crate::execution::cancelled;
 use crate::outcome::Outcome;
 use crate::syntax::statement::Statement;
@@ -87,7 +88,14 @@ pub(super) async fn start(
         );
         return Err(Error::new(Code::InvalidArgument, message));
     }
-    let content = format!("{}\n{}", context.caller.name(), step.part.sql.trim());
+    // The values of variables are left out, because a query may set them anew in each try.
+    let session = &context.session;
+    let content = to_json(&(
+        context.caller.name(),
+        step.part.sql.trim(),
+        &session.namespace,
+        &session.views,
+    ))?;
     recorder.request.id = id.to_owned();
     recorder.request.fingerprint = Digest::of(content.as_bytes());
 

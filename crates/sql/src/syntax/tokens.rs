@@ -156,6 +156,36 @@ impl<'a> Tokens<'a> {
         starts.filter_map(edit).collect()
     }
 
+    /// Spark allows `WITH name (query)`, so this inserts each missing `AS` in the list that starts here.
+    fn missing_as(&self, with: usize) -> Vec<(usize, usize, String)> {
+        let starts_query = |open: usize| {
+            ["( SELECT", "( WITH", "( VALUES", "( FROM", "( ("]
+                .iter()
+                .any(|start| self.is_at(open, start))
+        };
+        let (mut edits, mut name) = (Vec::new(), with + 1);
+        // `WITH VERSION (query)` belongs to a snapshot flow.
+        while matches!(self.get(name), Token::Word(_)) && !self.is_at(name, "VERSION") {
+            let mut open = name + 1;
+            if self.is_at(open, "(") && !starts_query(open) {
+                open = self.closing(open) + 1;
+            }
+            if starts_query(open) {
+                edits.push((open, 1, " AS (".to_owned()));
+            } else if self.is_at(open, "AS (") {
+                open += 1;
+            } else {
+                break;
+            }
+            let close = self.closing(open);
+            if !self.is_at(close + 1, ",") {
+                break;
+            }
+            name = close + 2;
+        }
+        edits
+    }
+
     /// The name in `IDENTIFIER('a' || 'b')`.
     fn constant_name(&self, open: usize) -> Result<String> {
         let parts = (open + 1..self.closing(open)).map(|own| match self.get(own) {
@@ -171,7 +201,7 @@ impl<'a> Tokens<'a> {
     }
 }
 
-/// Resolves `IDENTIFIER(...)` and qualified exceptions, and removes `WATERMARK` clauses. A watermark allows Spark
+/// Resolves `IDENTIFIER(...)` and qualified exceptions, completes CTEs, and removes `WATERMARK` clauses. A watermark allows Spark
 /// to drop late rows in order to bound its state. Flows keep their state in the table, and drop none.
 pub(super) fn simplified(statement: &[TokenWithSpan]) -> Result<Fragment> {
     let (tokens, mut edits) = (Tokens::of(statement), Vec::new());
@@ -180,6 +210,8 @@ pub(super) fn simplified(statement: &[TokenWithSpan]) -> Result<Fragment> {
             edits.push((position, end - position, " ".to_owned()));
         } else if *tokens.get(position) == Token::Mul && tokens.is_at(position + 1, "EXCEPT (") {
             edits.extend(tokens.qualified_exceptions(position));
+        } else if tokens.is_at(position, "WITH") {
+            edits.extend(tokens.missing_as(position));
         } else if tokens.is_at(position, "IDENTIFIER (")
             && matches!(tokens.get(position + 2), Token::SingleQuotedString(_))
         {

@@ -11,7 +11,7 @@ use tidegate_decode::{FileFormat, Findings, evolve};
 
 use super::options::{NewColumns, decoded_name, is_variant, original_name};
 use super::spark::{TextFiles, warn_of_differences};
-use super::{Decoder, FileOptions, Files, check};
+use super::{Decoder, FileOptions, Files, check, lines};
 use crate::settings::FileRules;
 
 const STRING: &str = "string";
@@ -42,7 +42,10 @@ impl FileOptions {
         };
         let ignores_new = inference == Inference::Later && self.new_columns == NewColumns::Ignore;
         let declared = self.columns.clone();
-        if !self.is_fixed && !ignores_new {
+        if self.is_lines && !ignores_new {
+            lines::add_partitions(self, files, inference);
+            self.check_new_columns(declared.len(), inference)?;
+        } else if !self.is_fixed && !ignores_new {
             match TextFiles::of(files, self)? {
                 Some(text) => Box::pin(text.infer(self, sampled, inference)).await?,
                 None => Box::pin(self.infer_decoded(files, sampled, inference)).await?,

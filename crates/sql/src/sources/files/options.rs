@@ -168,7 +168,7 @@ impl FileOptions {
             ));
         }
         if options.is_lines {
-            options.require_one_string()?;
+            options.start_with_line()?;
         }
         let rescued = options.rescued.clone();
         options
@@ -177,15 +177,19 @@ impl FileOptions {
         Ok(options)
     }
 
-    /// The only column of a text file is `value`, unless a schema names it.
-    fn require_one_string(&mut self) -> Result<()> {
-        self.is_fixed = true;
-        match self.columns.as_slice() {
-            [] => self.put(("value".to_owned(), "string".to_owned())),
-            [(_, type_name)] if type_name == "string" => {}
-            _ => return Err(invalid("a text file has one column, of type STRING")),
+    /// The first column of text files holds the line. It is `value`, unless a schema names it.
+    fn start_with_line(&mut self) -> Result<()> {
+        if !self.is_fixed {
+            self.columns.retain(|(name, _)| name != "value");
+            self.columns
+                .insert(0, ("value".to_owned(), "string".to_owned()));
         }
-        Ok(())
+        match self.columns.first() {
+            Some((_, type_name)) if type_name == "string" => Ok(()),
+            _ => Err(invalid(
+                "the first column of text files is a STRING, and any others are partition columns",
+            )),
+        }
     }
 
     /// Whether the path has brackets, which may be a pattern or part of a name.

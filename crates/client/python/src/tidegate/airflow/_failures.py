@@ -23,6 +23,8 @@ _PASSING_CODES = {
     "PERMISSION_DENIED",
     "START_AFTER_LATEST",
 }
+# These share their codes with errors that last: an unfinished file of a snapshot, and another writer during a load.
+_PASSING_MESSAGES = ("is still being written", "is running with different content", "was emptied or restored during")
 
 
 class PermanentError(TidegateError, AirflowFailException):  # type: ignore[misc]
@@ -35,7 +37,6 @@ def no_futile_retries() -> Iterator[None]:
     try:
         yield
     except TidegateError as error:
-        # A snapshot with an unfinished file has the code of a malformed record.
-        if error.retryable or error.code in _PASSING_CODES or error.message.endswith("is still being written"):
+        if error.retryable or error.code in _PASSING_CODES or any(part in error.message for part in _PASSING_MESSAGES):
             raise
         raise PermanentError(error.code, error.message, error.hint, error.causes) from None
