@@ -15,6 +15,7 @@ use std::time::Duration;
 use tidegate_change::{Code, Error, Result};
 use tokio::io::{AsyncRead, AsyncWrite};
 
+use self::address::Address;
 use crate::Dialect;
 
 /// The limit on silence for a connection whose statements never take long. Others rely on TCP keepalives.
@@ -54,6 +55,30 @@ impl Dialect {
             let message = format!("{self} did not respond within {} s", limit.as_secs());
             Error::new(Code::TimedOut, message)
         })?
+    }
+}
+
+impl Address {
+    /// Adds the database and a remedy to the error of a failed login.
+    #[must_use]
+    pub fn login_failure(&self, error: Error) -> Error {
+        let remedy = match error.code() {
+            Code::PermissionDenied => {
+                Some("correct the user or password in the URL, or let the database admit them")
+            }
+            Code::NotFound => Some("correct the database's name in the URL"),
+            Code::Unavailable | Code::TimedOut => {
+                Some("check that the database is running, and that this machine can reach it")
+            }
+            _ => None,
+        };
+        let error = error.context(format!("database {self}"));
+        match remedy.filter(|_| error.hint().is_none()) {
+            Some(remedy) => {
+                error.with_hint(format!("{remedy}; a running mirror retries by itself"))
+            }
+            None => error,
+        }
     }
 }
 

@@ -168,7 +168,7 @@ impl Connection {
     pub async fn open(address: &Address) -> Result<Self> {
         let connecting = Box::pin(startup::connect(address));
         let connected = Dialect::Mysql.within(address.timeout, connecting).await;
-        connected.map_err(|e| e.context(format!("database {address}")))
+        connected.map_err(|e| address.login_failure(e))
     }
 
     fn new(socket: Box<dyn Socket>, sequence: u8) -> Self {

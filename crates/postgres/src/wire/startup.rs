@@ -45,7 +45,7 @@ struct Attempt<'a> {
 
 pub(super) async fn connect(address: &Address, is_replication: bool) -> Result<Connection> {
     let connected = Box::pin(connect_any(address, is_replication)).await;
-    connected.map_err(|e| e.context(format!("database {address}")))
+    connected.map_err(|e| address.login_failure(e))
 }
 
 /// Moves on from a host that is unreachable or has the wrong role, but not from one that rejects the login.
