@@ -111,6 +111,20 @@ pub fn sql_type_name(data_type: &DataType) -> Result<String> {
     })
 }
 
+/// The name that Databricks shows for a type.
+///
+/// # Errors
+/// As for [`type_name`].
+pub fn sql_name(data_type: &DataType) -> Result<String> {
+    Ok(match data_type {
+        DataType::Int64 => "bigint".to_owned(),
+        DataType::Int32 => "int".to_owned(),
+        DataType::Int16 => "smallint".to_owned(),
+        DataType::Int8 => "tinyint".to_owned(),
+        other => sql_type_name(other)?,
+    })
+}
+
 /// A member's name as the text of its struct has it: in backticks where it would be read as something else.
 fn member_name(name: &str) -> Cow<'_, str> {
     if name.contains([':', ',', '<', '>', '`']) || name.trim() != name {

@@ -38,7 +38,7 @@ pub use changes::{ChangesStart, StreamedChanges, changes, stream_changes};
 pub use expiry::require_unexpired;
 pub use memory::QueryMemory;
 pub use read::{ReadOptions, RowFilter, Share, read, read_scan, read_share};
-pub use rejects::{rejects, rejects_at};
+pub use rejects::{RejectCounter, latest_rejects, rejects, rejects_at};
 pub use rows::Rows;
 pub use scan::pruning::{matching as files_matching, may_hold_keys};
 pub use scan::{Scan, ScanPlan, ScanUnit, Search};

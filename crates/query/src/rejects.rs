@@ -1,12 +1,14 @@
 //! Quarantined events, with reason and place.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use arrow::array::{
-    Array, ArrayRef, AsArray, Int64Array, RecordBatch, StringArray, new_null_array,
+    Array, ArrayRef, AsArray, Int64Array, RecordBatch, StringArray, UInt64Array, new_null_array,
 };
-use arrow::compute::concat_batches;
+use arrow::compute::{concat_batches, take_record_batch};
 use arrow::datatypes::{DataType, Field, Int64Type, Schema, SchemaRef};
+use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
 use serde::Deserialize;
 use tidegate_change::{Error, Result, TableVersion};
@@ -33,6 +35,45 @@ struct File {
     version: TableVersion,
     /// That batch; older files lack it.
     batch: Option<String>,
+    /// Its rejects, including those that a replay has applied.
+    rows: u64,
+    /// Above zero if it merges several batches.
+    #[serde(default)]
+    level: u8,
+}
+
+/// Counts the rejects of one table. It reads a file only if a replay may have applied some of its rows, and only once for each replay.
+#[derive(Clone, Debug, Default)]
+pub struct RejectCounter(BTreeMap<(String, i64), u64>);
+
+impl RejectCounter {
+    /// The number of rows of [`rejects_at`].
+    ///
+    /// # Errors
+    /// As [`rejects`].
+    pub async fn count(&mut self, log: &DeltaLog, snapshot: &TableSnapshot) -> Result<u64> {
+        let replayed_below = replayable::next_version(snapshot);
+        let known = std::mem::take(&mut self.0);
+        let mut total = 0;
+        for file in files(snapshot)? {
+            let is_later = file.level == 0 && file.version.0.cast_signed() >= replayed_below;
+            if replayed_below == 0 || is_later {
+                total += file.rows;
+                continue;
+            }
+            let key = (file.path.clone(), replayed_below);
+            let count = match known.get(&key) {
+                Some(count) => *count,
+                None => {
+                    let batches = unreplayed_rows(log, &file, replayed_below).await?;
+                    batches.iter().map(|batch| batch.num_rows() as u64).sum()
+                }
+            };
+            self.0.insert(key, count);
+            total += count;
+        }
+        Ok(total)
+    }
 }
 
 /// The quarantined events of a table, the oldest batch first.
@@ -48,23 +89,50 @@ pub async fn rejects(log: &DeltaLog) -> Result<Rows> {
 /// # Errors
 /// As [`rejects`].
 pub fn rejects_at(log: &DeltaLog, snapshot: &TableSnapshot) -> Result<Rows> {
-    let files = files(snapshot)?;
-    let replayed_below = replayable::next_version(snapshot);
-    let log = log.clone();
-    let stream = futures::stream::iter(files)
-        .then(move |file| {
-            let log = log.clone();
-            async move {
-                let batches = rows_of(&log, &file).await?;
-                let parts = batches
-                    .iter()
-                    .map(|batch| unreplayed(batch, replayed_below));
-                parts.collect::<Result<Vec<_>>>()
-            }
-        })
-        .map_ok(|batches| futures::stream::iter(batches.into_iter().map(Ok)))
-        .try_flatten();
-    Ok(Rows::new(schema(), stream))
+    let batches = read_files(log, snapshot, files(snapshot)?);
+    let batches = batches.map_ok(|batches| futures::stream::iter(batches.into_iter().map(Ok)));
+    Ok(Rows::new(schema(), batches.try_flatten()))
+}
+
+/// The rows of [`rejects_at`] in the opposite order.
+///
+/// # Errors
+/// As [`rejects`].
+pub fn latest_rejects(log: &DeltaLog, snapshot: &TableSnapshot) -> Result<Rows> {
+    let reversed = |batch: RecordBatch| {
+        let positions = UInt64Array::from_iter_values((0..batch.num_rows() as u64).rev());
+        take_record_batch(&batch, &positions)
+            .map_err(|e| Error::internal("failed to reverse rejects").with_source(e))
+    };
+    let batches = read_files(log, snapshot, files(snapshot)?.into_iter().rev().collect());
+    let batches = batches
+        .map_ok(move |batches| futures::stream::iter(batches.into_iter().rev().map(reversed)));
+    Ok(Rows::new(schema(), batches.try_flatten()))
+}
+
+fn read_files(
+    log: &DeltaLog,
+    snapshot: &TableSnapshot,
+    files: Vec<File>,
+) -> BoxStream<'static, Result<Vec<RecordBatch>>> {
+    let (log, replayed_below) = (log.clone(), replayable::next_version(snapshot));
+    let read = move |file| {
+        let log = log.clone();
+        async move { unreplayed_rows(&log, &file, replayed_below).await }
+    };
+    futures::stream::iter(files).then(read).boxed()
+}
+
+async fn unreplayed_rows(
+    log: &DeltaLog,
+    file: &File,
+    replayed_below: i64,
+) -> Result<Vec<RecordBatch>> {
+    let batches = rows_of(log, file).await?;
+    batches
+        .iter()
+        .map(|batch| unreplayed(batch, replayed_below))
+        .collect()
 }
 
 /// The rejects that no replay has applied. Their versions are ascending.

@@ -141,6 +141,8 @@ pub struct Inventory {
     pub omitted: BTreeMap<String, Omission>,
     /// Why a source would be copied, by the member name of its target and itself.
     pub copies: BTreeMap<String, &'static str>,
+    /// Why such a copy may not take over its existing target, by the same name.
+    pub refusals: BTreeMap<String, crate::run::Failure>,
 }
 
 impl Inventory {

@@ -1,73 +1,18 @@
 """The console in a real browser."""
 
 import json
-import os
 import re
-import shutil
 import subprocess
-from pathlib import Path
 
-import pytest
 import tidegate
 from confluent_kafka import Producer
+from console_browser import check, expect_state, follow, press, run, sign_in, source_row, table_row
 from operations_rig import EVENT, TOKENS, Rig, held_downloads, http_stub, kill, spec, start_pipeline
-from playwright.sync_api import expect, sync_playwright
-from postgres_server import Database, Server
+from playwright.sync_api import expect
 from support.hosted_console import Console
 
 MARKUP = "<img src=x onerror=alert(1)><b>bold</b>"
 LONG = 9007199254740993
-WINDOW = {"width": 1280, "height": 820}
-expect.set_options(timeout=60_000)
-
-
-@pytest.fixture
-def page():
-    """Fails the test on a script error, an alert, or a request that leaves the machine."""
-    problems, requests = [], []
-    with sync_playwright() as playwright:
-        flags = ["--disable-gpu", "--disable-quic", "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1"]
-        flags += ["--disable-background-networking", "--disable-component-update"]
-        browser = playwright.chromium.launch(executable_path=shutil.which("chromium"), args=flags)
-        page = browser.new_page(viewport=WINDOW, permissions=["clipboard-read", "clipboard-write"])
-        page.on("pageerror", lambda error: problems.append(error))
-        page.on("dialog", lambda dialog: dialog.type != "confirm" and problems.append(dialog.message))
-        page.on("console", lambda message: "Content Security" in message.text and problems.append(message.text))
-        page.on("request", lambda request: requests.append(request.url))
-        yield page
-        browser.close()
-    assert problems == []
-    assert [url for url in requests if not url.startswith("http://127.0.0.1:") or "planted" in url] == []
-
-
-def check(page, name, *texts):
-    for text in texts:
-        expect(page.locator("main")).to_contain_text(text)
-    assert page.locator("main img, main b").count() == 0
-    assert not re.search(r"planted-secret|sesame|undefined|NaN|\[object", page.content())
-    # A taller window shows the whole page, and keeps the sidebar at full height.
-    page.set_viewport_size(WINDOW | {"height": page.evaluate("document.documentElement.scrollHeight")})
-    page.screenshot(path=Path(os.environ["TIDEGATE_TEST_TOOLS"]) / "screenshots" / f"{name}.png")
-    page.set_viewport_size(WINDOW)
-
-
-def follow(page, name):
-    page.get_by_role("link", name=name, exact=True).first.click()
-
-
-def table_row(page, name):
-    """The list of tables shows a name below its schema. The link's label has the full name."""
-    return page.locator("tbody tr", has=page.get_by_role("link", name=name, exact=True)).first
-
-
-def sign_in(page, token):
-    page.get_by_label("Access token").fill(token)
-    page.get_by_role("button", name="Sign in").click()
-
-
-def run(page, sql):
-    page.get_by_label("Query").fill(sql)
-    page.get_by_role("button", name="Run").click()
 
 
 def test_every_page_shows_real_data_as_text(request, cli, page):
@@ -113,10 +58,6 @@ def test_every_page_shows_real_data_as_text(request, cli, page):
     check(page, "mirror-denied", "requires the role admin")
     kill(node)
     check(page, "unreachable", "The node is unreachable")
-
-
-def press(page, name):
-    page.get_by_role("button", name=name, exact=True).first.click()
 
 
 def test_an_operator_finds_a_stuck_table_and_acts_on_it(request, page, eventually):
@@ -291,27 +232,11 @@ def test_an_operator_follows_and_cancels_a_job(request, aws, s3, page):
         assert job.refresh().state == "cancelled"
 
 
-@pytest.fixture
-def db(cli, tmp_path_factory):
-    server = Server(tmp_path_factory.mktemp("postgres"))
-    yield Database(server, "store", cli)
-    server.close()
-
-
 def copied(page, part):
     """Presses the first copy button in a part of the page, and returns the clipboard."""
     page.evaluate("navigator.clipboard.writeText('')")
     press(part, "Copy")
     return page.evaluate("navigator.clipboard.readText()")
-
-
-def source_row(page, table):
-    rows = page.locator("section", has=page.get_by_role("heading", name="Source tables")).locator("tbody tr")
-    return rows.filter(has=page.get_by_role("cell", name=table, exact=True))
-
-
-def expect_state(page, table, state):
-    expect(source_row(page, table).locator(".badge")).to_have_text(state)
 
 
 def create_shop(db):
@@ -395,9 +320,10 @@ def test_an_admin_operates_a_mirror_after_a_migration(request, db, page, eventua
 
     node.run("sql", "INSERT INTO shop.orders (id) SELECT id + 1000 FROM shop.orders UNION ALL SELECT 0")
     press(source_row(page, "shop.orders"), "Verify")
-    check(page, "mirror-different", "found 241 different keys")
-    press(source_row(page, "shop.orders"), "Copy again")
-    expect(page.locator("main")).not_to_contain_text("found 241 different keys")
+    check(page, "mirror-different", "TOO_MANY_DELETES", "the source lacks 241")
+    press(page.locator(".problem", has_text="TOO_MANY_DELETES"), "Copy again")
+    expect(page.locator(".problem", has_text="TOO_MANY_DELETES")).to_have_count(0)
+    assert "Rows that only the lake has are removed" in questions[-1]
     eventually(lambda: db.differences("orders") == [])
     db.assert_mirrored("sessions")
 

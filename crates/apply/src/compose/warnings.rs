@@ -112,7 +112,8 @@ pub(super) fn of_batch(
         );
     }
     if counters.quarantined > 0 {
-        let message = "invalid events were quarantined; `tidegate rejects TABLE` lists them";
+        let message = "invalid events were quarantined; `tidegate rejects TABLE` lists them, and \
+                       `tidegate rejects replay TABLE` applies them once you have corrected the cause";
         warnings.push(
             Warning::new(WarningCode::QuarantinedEvents, message).times(counters.quarantined),
         );

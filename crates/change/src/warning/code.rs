@@ -197,7 +197,7 @@ crate::codes::documented_codes! {
     PossibleRename = "POSSIBLE_RENAME";
     /// Digits beyond microseconds were dropped from a value. A string column keeps them.
     PrecisionTruncated = "PRECISION_TRUNCATED";
-    /// Invalid events went to the rejects. `tidegate rejects` lists them.
+    /// Invalid events went to the rejects. `tidegate rejects` lists them, and `tidegate rejects replay` applies them again.
     QuarantinedEvents = "QUARANTINED_EVENTS";
     /// The batch enabled a Delta reader feature. The message names the affected readers.
     ReaderFeature = "READER_FEATURE";
@@ -328,8 +328,8 @@ crate::codes::documented_codes! {
     /// A materialized view does not read its inputs as of one source transaction, was changed outside of a refresh, or
     /// comes from an earlier release that may round a column. It also reports that the earlier rows of a streaming
     /// table were computed again. A query or view also warns if it compares a mirrored column differently from the
-    /// database, and a triggered view if it depends on the clock or on files. A view also warns while a column is
-    /// narrower than the result of its query.
+    /// database, and a triggered view if it depends on the clock or on files. A view also warns while it lacks a
+    /// column of its query, or a column is narrower than the query's result.
     ViewInexact = "VIEW_INEXACT";
     /// A materialized view is behind, because one of its inputs is not ready or not refreshed. A query of a `waiting` view
     /// also warns.

@@ -12,6 +12,8 @@ use super::{Warning, WarningCode};
 use crate::quoting::printable;
 use crate::{Code, Error, Result};
 
+const ACCEPT_START: &str = "to accept this and continue, run `tidegate table acknowledge ";
+
 /// These codes report a fact. A guess that is often false must not be listed.
 const STOPPING: &[WarningCode] = &[
     WarningCode::ColumnReused,
@@ -63,6 +65,14 @@ impl AcceptedCauses {
         self.0.contains(code.as_str())
     }
 
+    /// The code whose acceptance the hint of a stop offers. The command ends the hint, so no name in it can pass for one.
+    #[must_use]
+    pub fn offered_by(hint: &str) -> Option<&str> {
+        let (_, command) = hint.rsplit_once(ACCEPT_START)?;
+        let (_, code) = command.strip_suffix('`')?.rsplit_once(" --code ")?;
+        is_stopping(code).then_some(code)
+    }
+
     /// Rejects the first warning that stops the table.
     ///
     /// # Errors
@@ -86,10 +96,7 @@ fn is_stopping(name: &str) -> bool {
 }
 
 fn stop(table: &str, warning: &Warning) -> Error {
-    let accept = format!(
-        "to accept this and continue, run `tidegate table acknowledge {table} --code {}`",
-        warning.code
-    );
+    let accept = format!("{ACCEPT_START}{table} --code {}`", warning.code);
     let message = printable(&warning.message);
     let (cause, hint) = match message.split_once("; ") {
         Some((cause, remedy)) => (cause, format!("{remedy}; {accept}")),
@@ -134,6 +141,8 @@ mod tests {
                 "exclude it; to accept this and continue, run `tidegate table acknowledge t --code COLUMN_SKIPPED`"
             )
         );
+        let offered = error.hint().and_then(AcceptedCauses::offered_by);
+        assert_eq!(offered, Some("COLUMN_SKIPPED"));
     }
 
     #[test]

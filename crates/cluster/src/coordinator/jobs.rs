@@ -9,8 +9,8 @@ use tidegate_change::{Code, Error, Result};
 use super::ClusterAccess;
 use crate::Cancellation;
 use crate::metadata::{
-    Entry, Epoch, Job, JobChange, JobNumber, JobOutage, JobOutcome, JobRequest, Outcome, Refusal,
-    State,
+    Entry, Epoch, Job, JobChange, JobFailure, JobNumber, JobOutage, JobOutcome, JobRequest,
+    Outcome, Refusal, State, TableId,
 };
 
 /// One owner's run of a job.
@@ -202,6 +202,25 @@ impl JobRegistry {
                 .await
                 .map(|outcome| has_finished(&outcome))
         })
+    }
+
+    /// Records the failure of a batch that has no job.
+    ///
+    /// # Errors
+    /// A failure of the log.
+    pub fn note_failed_upload(
+        &self,
+        table: TableId,
+        error: &Error,
+        failed_ms: i64,
+    ) -> BoxFuture<'_, Result<()>> {
+        let failure = Arc::new(JobFailure::of(error));
+        let change = JobChange::FailedUpload {
+            table,
+            failure,
+            failed_ms,
+        };
+        Box::pin(async move { self.change_job(change).await.map(drop) })
     }
 
     async fn change_job(&self, change: JobChange) -> Result<Outcome> {

@@ -30,7 +30,7 @@ impl Finalize {
         if let Some(pending) = table.pending.take() {
             let (attempt, time_ms) = (pending.opened.attempt.clone(), pending.time_ms);
             finish(table, *pending, protocol);
-            super::jobs::note_commit(state, &attempt, self.version, time_ms);
+            super::jobs::note_commit(state, &self.table, &attempt, self.version, time_ms);
         }
         Ok(Outcome::Finalized)
     }

@@ -10,6 +10,7 @@ use tonic::Extensions;
 
 use super::audit::{AuditLog, AuditedRequest, Trail};
 use super::role::{Permission, Role};
+use crate::lineage::{STATE_PREFIX, VIEW_PREFIX};
 
 /// The principal of the user who runs the process.
 pub const LOCAL: &str = "local";
@@ -137,11 +138,14 @@ impl Caller {
         // A pattern can match the name of a state table without matching its view or the view's inputs.
         let is_private = permission
             .table()
-            .is_some_and(|table| table.starts_with(crate::lineage::STATE_PREFIX));
-        let permission = if is_private {
-            Permission::Admin
-        } else {
-            permission
+            .is_some_and(|table| table.starts_with(STATE_PREFIX));
+        let permission = match permission {
+            _ if is_private => Permission::Admin,
+            // Roles name a logical view as SQL does.
+            Permission::Inspect(table) => {
+                Permission::Inspect(table.strip_prefix(VIEW_PREFIX).unwrap_or(table))
+            }
+            other => other,
         };
         self.principal
             .roles

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use tidegate_change::spec::SOURCE_TABLE;
+use tidegate_change::pipeline::member_name;
 use tidegate_change::spec::alter::alter;
+use tidegate_change::spec::{ResolvedSpec, SOURCE_TABLE};
 use tidegate_change::{Code, Error, Result};
 use tidegate_decode::routing::names_its_table;
 use tidegate_rpc::v1;
@@ -127,6 +128,14 @@ async fn check(
         resolved => Some(resolved?),
     };
     route.exists = existing.is_some();
+    if let Some(refusal) = planner
+        .inventory
+        .refusals
+        .get(&member_name(&target.name, &route.source))
+    {
+        return Err(refusal.into());
+    }
+
     let spec = match &existing {
         Some(existing) => planner.desired_spec(target, existing, &route.keys)?,
         None => target.spec(None, &route.keys)?,
@@ -134,6 +143,7 @@ async fn check(
     route.keys.clone_from(&spec.keys);
     tidegate_expression::check_conditions(&spec)?;
     tidegate_apply::check_supported(&spec)?;
+    tidegate_apply::load_masks(&ResolvedSpec::declared(spec.clone()))?;
     existing.map_or(Ok(()), |existing| {
         alter(&existing, spec.clone())
             .map(drop)

@@ -48,8 +48,8 @@ pub(super) async fn operate(
             let request = v1::SeekPipelineRequest {
                 name,
                 to: RECOPY.to_owned(),
-                table: Some(table),
-                topic: Some(source),
+                table,
+                topic: source,
                 ..v1::SeekPipelineRequest::default()
             };
             Box::pin(seek(host, &request, Some(by))).await?;

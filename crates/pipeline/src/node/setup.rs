@@ -5,14 +5,17 @@ use std::collections::BTreeMap;
 use serde_json::{Value, json};
 use tidegate_capture::Problem;
 use tidegate_change::{Code, Error, Result};
+use tidegate_rpc::v1;
 use tidegate_server::config::SecretPlace;
-use tidegate_server::extension::{MirrorCheck, MirrorObstacle, MirrorRequest, MirrorTable};
+use tidegate_server::extension::{
+    MirrorCheck, MirrorObstacle, MirrorRequest, MirrorStep, MirrorTable,
+};
 use tidegate_stream::host::Host;
 use tidegate_stream::run::Failure;
 use tidegate_stream::spec::invalid;
 use tidegate_stream::spec::literal_pattern;
 
-use crate::commands::discover::discover;
+use crate::commands::discover::discover_with_plan;
 use crate::commands::manage;
 use crate::commands::selection::{database, items};
 use crate::spec::{MirrorFile, MirrorOptions, PipelineSpec};
@@ -21,7 +24,7 @@ pub(super) async fn check(host: &Host, request: &MirrorRequest) -> Result<Mirror
     let file = file_of(request)?;
     let spec = file.spec()?;
     // Listed apart from the preflight, so that tables can be chosen before anything is granted.
-    let (inventory, ready) = match Box::pin(database(&spec)?.list_tables()).await {
+    let (inventory, planned) = match Box::pin(database(&spec)?.list_tables()).await {
         Ok(inventory) => (inventory, preflight(host, &spec).await),
         Err(error) => (BTreeMap::new(), Err(error)),
     };
@@ -41,19 +44,30 @@ pub(super) async fn check(host: &Host, request: &MirrorRequest) -> Result<Mirror
             rows: Some(listed.rows),
         }
     });
+    let steps = planned.iter().flat_map(|found| &found.plan);
+    let plan = steps.map(|step| MirrorStep {
+        table: step.table.clone(),
+        action: step.action.clone(),
+        reason: step.reason.clone(),
+    });
     Ok(MirrorCheck {
+        plan: plan.collect(),
         name: spec.name().to_owned(),
         is_postgres: file.fields()?["source"]["postgres"].is_object(),
         file: file.text,
         tables: tables.collect(),
-        obstacle: ready.as_ref().err().map(obstacle),
+        obstacle: planned
+            .and_then(require_runnable)
+            .as_ref()
+            .err()
+            .map(obstacle),
     })
 }
 
 pub(super) async fn start(host: &Host, request: &MirrorRequest, by: &str) -> Result<String> {
     let file = file_of(request)?;
     let spec = file.spec()?;
-    preflight(host, &spec).await?;
+    require_runnable(preflight(host, &spec).await?)?;
     manage::create(host, &file.text, false, Some(by)).await?;
     Ok(spec.name().to_owned())
 }
@@ -143,20 +157,20 @@ fn table_settings(file: &MirrorFile, request: &MirrorRequest) -> Vec<Value> {
     masked.values().cloned().chain(histories).collect()
 }
 
-async fn preflight(host: &Host, spec: &PipelineSpec) -> Result<()> {
+async fn preflight(host: &Host, spec: &PipelineSpec) -> Result<v1::DiscoverPipelineResponse> {
     if host.sink.local_state().pipelines.contains_key(spec.name()) {
         let message = format!("pipeline {}: already exists", spec.name());
         return Err(Error::new(Code::InvalidArgument, message).with_hint("choose another name"));
     }
-    let routes = discover(host, spec).await?;
-    for route in &routes {
-        if let Some(error) = route.error.clone() {
-            return Err(Error::from(&Failure::from(error)).context(&route.source));
-        }
-    }
-    match routes.iter().any(|route| route.table.is_some()) {
-        true => Ok(()),
-        false => Err(invalid("no table is selected")),
+    discover_with_plan(host, spec).await
+}
+
+fn require_runnable(found: v1::DiscoverPipelineResponse) -> Result<()> {
+    let has_target = found.routes.iter().any(|route| route.table.is_some());
+    match found.routes.into_iter().find_map(|route| route.error) {
+        Some(error) => Err(Error::from(&Failure::from(error))),
+        None if has_target => Ok(()),
+        None => Err(invalid("no table that can be mirrored is selected")),
     }
 }
 

@@ -13,7 +13,7 @@ use arrow::datatypes::SchemaRef;
 use tidegate_change::{Code, Error, Result};
 
 pub use self::parquet::{parquet_properties, plain_parquet};
-pub use table::align;
+pub use table::{ColumnText, align};
 
 /// Where rows are written to.
 pub type Output = Box<dyn Write + Send>;

@@ -2,7 +2,8 @@
 
 use std::fmt;
 
-use arrow::array::{Array, RecordBatch};
+use arrow::array::{Array, ArrayRef, RecordBatch};
+use arrow::buffer::NullBuffer;
 use arrow::datatypes::{DataType, Schema};
 use tidegate_change::Result;
 use tidegate_change::json::Encoder;
@@ -15,6 +16,37 @@ use super::{Output, RowWriter, failed};
 const SAMPLE_ROWS: usize = 1000;
 /// Between two columns.
 const GAP: &str = "  ";
+
+/// The values of a column as the command line and the console show them.
+#[derive(Debug)]
+pub struct ColumnText {
+    nulls: Option<NullBuffer>,
+    encoder: Encoder,
+}
+
+impl ColumnText {
+    /// Prepares a column.
+    ///
+    /// # Errors
+    /// Those of [`Encoder::new`].
+    pub fn new(column: &ArrayRef) -> Result<Self> {
+        Ok(Self {
+            nulls: column.logical_nulls(),
+            encoder: Encoder::new(column)?,
+        })
+    }
+
+    /// The text of a row; None for NULL.
+    #[must_use]
+    pub fn at(&self, row: usize) -> Option<String> {
+        if self.nulls.as_ref().is_some_and(|nulls| nulls.is_null(row)) {
+            return None;
+        }
+        let mut text = Vec::new();
+        self.encoder.write_text(row, &mut text);
+        Some(String::from_utf8_lossy(&text).into_owned())
+    }
+}
 
 /// Writes columns under a header.
 pub(super) struct TableWriter {
@@ -62,21 +94,12 @@ impl TableWriter {
 
 impl RowWriter for TableWriter {
     fn write(&mut self, batch: &RecordBatch) -> Result<()> {
-        let columns = batch
-            .columns()
-            .iter()
-            .map(|column| Ok((column.logical_nulls(), Encoder::new(column)?)))
-            .collect::<Result<Vec<_>>>()?;
-        let mut cell = Vec::new();
+        let columns = batch.columns().iter().map(ColumnText::new);
+        let columns = columns.collect::<Result<Vec<_>>>()?;
         for row in 0..batch.num_rows() {
-            let cells = columns.iter().map(|(nulls, encoder)| {
-                if nulls.as_ref().is_some_and(|nulls| nulls.is_null(row)) {
-                    return "NULL".to_owned();
-                }
-                cell.clear();
-                encoder.write_text(row, &mut cell);
-                printable(&String::from_utf8_lossy(&cell))
-            });
+            let cells = columns
+                .iter()
+                .map(|column| printable(column.at(row).as_deref().unwrap_or("NULL")));
             self.sample.push(cells.collect());
             if self.sample.len() >= SAMPLE_ROWS {
                 self.release()?;

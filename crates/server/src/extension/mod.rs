@@ -17,9 +17,9 @@ pub use mirrors::Mirrors;
 pub use sql::{FlightMessages, FlightSql, SqlCall, is_sql_command};
 pub use tidegate_engine::monitoring::PartitionLagView;
 pub use views::{
-    ConsoleSql, LagSample, MirrorCheck, MirrorMask, MirrorObstacle, MirrorRequest, MirrorTable,
-    PipelineEventView, PipelineMonitor, PipelineOperation, PipelineTableView, PipelineView,
-    SourceTableView,
+    ConsoleResult, ConsoleSql, LagSample, MirrorCheck, MirrorMask, MirrorObstacle, MirrorRequest,
+    MirrorStep, MirrorTable, PipelineEventView, PipelineMonitor, PipelineOperation,
+    PipelineTableView, PipelineView, SourceTableView,
 };
 
 /// Installs an extension. Runs once on each metadata or compute node, before it serves and before a leader is known.

@@ -20,7 +20,7 @@ use crate::transport::deadline;
 pub type FlightMessages = BoxStream<'static, Result<FlightData, Status>>;
 
 /// Who calls, and for how long.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct SqlCall {
     /// The authenticated caller. The handler authorizes each table.
     pub caller: Caller,

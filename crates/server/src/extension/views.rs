@@ -76,12 +76,12 @@ pub enum PipelineOperation {
         #[serde(default)]
         dry_run: bool,
     },
-    /// Copies a source table again.
+    /// Copies tables again.
     Recopy {
-        /// The target.
-        table: String,
+        /// The target. Without it and a source, the whole mirror starts over.
+        table: Option<String>,
         /// The source table.
-        source: String,
+        source: Option<String>,
     },
     /// Requests a comparison with the database.
     Verify {
@@ -164,6 +164,19 @@ pub struct MirrorCheck {
     pub tables: Vec<MirrorTable>,
     /// Why the mirror cannot start.
     pub obstacle: Option<MirrorObstacle>,
+    /// What the mirror would do with each table, as `pipeline validate` prints it.
+    pub plan: Vec<MirrorStep>,
+}
+
+/// A step of a mirror's plan.
+#[derive(Clone, Debug, Serialize)]
+pub struct MirrorStep {
+    /// The target.
+    pub table: String,
+    /// For example `create`, `skip` or `fail`.
+    pub action: String,
+    /// Why.
+    pub reason: String,
 }
 
 /// A table of a source database.
@@ -329,15 +342,18 @@ pub struct LagSample {
     pub lag_events: Option<u64>,
 }
 
+/// The rows and the warnings of one statement.
+pub type ConsoleResult = (RecordBatch, Vec<Warning>);
+
 /// Runs SQL queries for the console.
 pub trait ConsoleSql: Send + Sync {
-    /// Returns at most `max_rows` rows, and the warnings. Rejects statements that change anything, whatever the caller's roles.
+    /// Returns at most `max_rows` rows and the warnings of each query, or else of the last statement. Rejects statements that change anything, whatever the caller's roles.
     fn query<'a>(
         &'a self,
         caller: &'a Caller,
         sql: &'a str,
         max_rows: usize,
-    ) -> BoxFuture<'a, Result<(RecordBatch, Vec<Warning>)>>;
+    ) -> BoxFuture<'a, Result<Vec<ConsoleResult>>>;
 
     /// Refreshes a materialized view as the caller's statement would, and returns what was done.
     fn refresh<'a>(&'a self, _caller: &'a Caller, _view: &'a str) -> BoxFuture<'a, Result<String>> {

@@ -111,7 +111,7 @@ impl Put {
             .serving
             .unless_cut_off(Code::Unavailable, record)
             .await?;
-        conclude_with_batch(&caller, &record);
+        conclude_with_batch(&caller, &self.serving, &record);
         let batch_id = record.batch_id.0.clone();
         let repeated = matches!(record.status(), BatchStatus::Succeeded(result) if result.repeated);
         let job_id = tidegate_rpc::job::batch_job_id(&record.table, &batch_id);

@@ -1,4 +1,4 @@
-//! The recent commits of each table, cached so that refreshing a chart reads only the new ones.
+//! The recent commits and the number of rejects of each table, cached so that refreshing a page reads only what is new.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -6,7 +6,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use serde::Serialize;
 use tidegate_change::{ExpectationCounts, ExpectationReport, Result, TableVersion};
 use tidegate_cluster::metadata::{State, TableId};
-use tidegate_delta::DeltaLog;
+use tidegate_delta::{DeltaLog, TableSnapshot};
+use tidegate_query::RejectCounter;
 
 /// Commits read for a table in one request.
 const READ_MAX: usize = 60;
@@ -19,7 +20,6 @@ pub(super) struct Commit {
     time_ms: i64,
     /// `None` if the commit is not a batch.
     events: Option<u64>,
-    quarantined: u64,
     #[serde(skip)]
     expectations: Option<Arc<ExpectationReport>>,
 }
@@ -43,7 +43,13 @@ impl ExpectationTotals {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Activity(Mutex<BTreeMap<TableId, Vec<Commit>>>);
+struct TableActivity {
+    commits: Vec<Commit>,
+    rejects: RejectCounter,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Activity(Mutex<BTreeMap<TableId, TableActivity>>);
 
 impl Activity {
     /// Consecutive commits up to `head`, latest first.
@@ -53,7 +59,7 @@ impl Activity {
         log: &DeltaLog,
         head: TableVersion,
     ) -> Result<Vec<Commit>> {
-        let cached = self.tables().get(id).cloned().unwrap_or_default();
+        let cached = self.tables().entry(id.clone()).or_default().commits.clone();
         let missing = head
             .next()
             .0
@@ -74,7 +80,6 @@ impl Activity {
                 version: entry.version.0,
                 time_ms: entry.timestamp_ms,
                 events: counters.map(|counters| counters.events),
-                quarantined: counters.map_or(0, |counters| counters.quarantined),
                 expectations: report.filter(|report| !report.is_empty()).map(Arc::new),
             });
         }
@@ -82,15 +87,31 @@ impl Activity {
             commits.extend(cached);
             commits.truncate(CACHED_MAX);
         }
-        self.tables().insert(id.clone(), commits.clone());
+        self.tables()
+            .entry(id.clone())
+            .or_default()
+            .commits
+            .clone_from(&commits);
         Ok(commits)
+    }
+
+    pub(super) async fn rejects(
+        &self,
+        id: &TableId,
+        log: &DeltaLog,
+        snapshot: &TableSnapshot,
+    ) -> Result<u64> {
+        let mut counter = self.tables().entry(id.clone()).or_default().rejects.clone();
+        let count = counter.count(log, snapshot).await?;
+        self.tables().entry(id.clone()).or_default().rejects = counter;
+        Ok(count)
     }
 
     pub(super) fn forget_dropped(&self, state: &State) {
         self.tables().retain(|id, _| state.tables.contains_key(id));
     }
 
-    fn tables(&self) -> MutexGuard<'_, BTreeMap<TableId, Vec<Commit>>> {
+    fn tables(&self) -> MutexGuard<'_, BTreeMap<TableId, TableActivity>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

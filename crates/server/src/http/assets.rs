@@ -35,9 +35,15 @@ pub(super) async fn file(Path(name): Path<String>) -> Response {
         "mirror-options.js" => (SCRIPT, include_str!("console/mirror-options.js")),
         "mirror-status.js" => (SCRIPT, include_str!("console/mirror-status.js")),
         "pipelines.js" => (SCRIPT, include_str!("console/pipelines.js")),
+        "preact.js" => (SCRIPT, include_str!("console/vendor/preact.js")),
+        "preact-license.txt" => (
+            "text/plain; charset=utf-8",
+            include_str!("console/vendor/preact-license.txt"),
+        ),
         "problems.js" => (SCRIPT, include_str!("console/problems.js")),
         "sql.js" => (SCRIPT, include_str!("console/sql.js")),
         "tables.js" => (SCRIPT, include_str!("console/tables.js")),
+        "tasks.js" => (SCRIPT, include_str!("console/tasks.js")),
         "views.js" => (SCRIPT, include_str!("console/views.js")),
         _ => return StatusCode::NOT_FOUND.into_response(),
     };

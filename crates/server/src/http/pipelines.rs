@@ -192,6 +192,7 @@ fn summary(
         json!({
             "table": table.table,
             "has_page": survey.has_page(&table.table),
+            "can_read": survey.can_read(&table.table),
             "state": problems::worst(problems),
             "problems": problems,
             "lag_events": table.lag_events,

@@ -45,6 +45,8 @@ pub(super) struct Problem {
     pub(super) since_ms: Option<i64>,
     /// The code by which a warning is acknowledged.
     pub(super) code: Option<String>,
+    /// The code whose acceptance continues a stopped table.
+    pub(super) accepts: Option<String>,
 }
 
 impl Problem {
@@ -56,6 +58,7 @@ impl Problem {
             hint: None,
             since_ms: None,
             code: None,
+            accepts: None,
         }
     }
 

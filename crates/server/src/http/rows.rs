@@ -2,18 +2,18 @@
 
 use std::sync::Arc;
 
-use arrow::array::{Array, RecordBatch};
+use arrow::array::RecordBatch;
 use arrow::datatypes::Schema;
-use arrow::error::ArrowError;
-use arrow::util::display::array_value_to_string;
 use axum::extract::State;
 use axum::{Extension, Json};
 use serde::{Deserialize, Serialize};
 use tidegate_change::{Error, Result, TableVersion};
 use tidegate_engine::access::Caller;
 use tidegate_engine::reader::tickets;
+use tidegate_query::output::ColumnText;
+use tidegate_query::{Rows, latest_rejects};
 use tidegate_rpc::batch::version_message;
-use tidegate_rpc::flight::{ChangesTicket, ReadTicket, RejectsTicket, Ticket};
+use tidegate_rpc::flight::{ChangesTicket, ReadTicket, Ticket};
 
 use super::{Failure, Site, TableQuery};
 
@@ -59,15 +59,15 @@ pub(super) async fn changes(
     Ok(Json(read(&site, Ticket::Changes(ticket)).await?))
 }
 
+/// The latest rejects.
 pub(super) async fn rejects(
     State(site): State<Arc<Site>>,
     Extension(query): Extension<TableQuery>,
 ) -> Result<Json<Grid>, Failure> {
-    let ticket = RejectsTicket {
-        table: query.table,
-        limit: None,
-    };
-    Ok(Json(read(&site, Ticket::Rejects(ticket)).await?))
+    let embedded = &site.serving()?.embedded;
+    let snapshot = embedded.cluster().known_snapshot(&query.table).await?;
+    let rows = latest_rejects(&embedded.reader().log(&query.table)?, &snapshot)?;
+    Ok(Json(Grid::of(rows).await?))
 }
 
 #[derive(Deserialize)]
@@ -81,23 +81,25 @@ pub(super) async fn sql(
     Json(statement): Json<Statement>,
 ) -> Result<Json<Grid>, Failure> {
     let queries = site.queries()?;
-    let (batch, warnings) = queries.query(&caller, &statement.sql, ROWS_MAX + 1).await?;
-    let mut grid = Grid::new(batch.schema_ref());
-    grid.append(&batch)?;
-    grid.warnings = warnings.iter().map(ToString::to_string).collect();
-    Ok(Json(grid))
+    let mut grids = Vec::new();
+    for (batch, warnings) in queries.query(&caller, &statement.sql, ROWS_MAX + 1).await? {
+        let mut grid = Grid::new(batch.schema_ref());
+        grid.append(&batch)?;
+        grid.warnings = warnings.iter().map(ToString::to_string).collect();
+        grids.push(grid);
+    }
+    let last = grids
+        .pop()
+        .ok_or_else(|| Error::internal("a script has no result"))?;
+    Ok(Json(Grid {
+        earlier: grids,
+        ..last
+    }))
 }
 
 async fn read(site: &Site, ticket: Ticket) -> Result<Grid> {
     let reader = site.serving()?.embedded.reader();
-    let mut rows = tickets::open(&reader, ticket).await?.rows;
-    let mut grid = Grid::new(rows.schema());
-    while !grid.is_truncated
-        && let Some(batch) = rows.next_batch().await?
-    {
-        grid.append(&batch)?;
-    }
-    Ok(grid)
+    Grid::of(tickets::open(&reader, ticket).await?.rows).await
 }
 
 /// The first rows of a result.
@@ -108,6 +110,9 @@ pub(super) struct Grid {
     is_truncated: bool,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     warnings: Vec<String>,
+    /// The results of a script's earlier queries.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    earlier: Vec<Self>,
 }
 
 #[derive(Serialize)]
@@ -127,33 +132,37 @@ impl Grid {
             rows: Vec::new(),
             is_truncated: false,
             warnings: Vec::new(),
+            earlier: Vec::new(),
         }
+    }
+
+    async fn of(mut rows: Rows) -> Result<Self> {
+        let mut grid = Self::new(rows.schema());
+        while !grid.is_truncated
+            && let Some(batch) = rows.next_batch().await?
+        {
+            grid.append(&batch)?;
+        }
+        Ok(grid)
     }
 
     fn append(&mut self, batch: &RecordBatch) -> Result<()> {
         let room = ROWS_MAX - self.rows.len();
         self.is_truncated = batch.num_rows() > room;
-        for row in 0..batch.num_rows().min(room) {
-            let cells: Result<_, _> = batch
-                .columns()
-                .iter()
-                .map(|column| cell(column, row))
-                .collect();
-            self.rows.push(
-                cells.map_err(|e| Error::internal("failed to format a value").with_source(e))?,
-            );
+        let shown = batch.slice(0, batch.num_rows().min(room));
+        let columns = shown.columns().iter().map(ColumnText::new);
+        let columns = columns.collect::<Result<Vec<_>>>()?;
+        for row in 0..shown.num_rows() {
+            let cells = columns.iter().map(|column| column.at(row).map(shortened));
+            self.rows.push(cells.collect());
         }
         Ok(())
     }
 }
 
-fn cell(column: &dyn Array, row: usize) -> Result<Option<String>, ArrowError> {
-    if column.slice(row, 1).logical_null_count() > 0 {
-        return Ok(None);
-    }
-    let text = array_value_to_string(column, row)?;
-    Ok(Some(match text.len() > CELL_BYTES_MAX {
+fn shortened(text: String) -> String {
+    match text.len() > CELL_BYTES_MAX {
         true => format!("{}…", &text[..text.floor_char_boundary(CELL_BYTES_MAX)]),
         false => text,
-    }))
+    }
 }

@@ -69,6 +69,9 @@ pub(super) async fn nodes(State(site): State<Arc<Site>>) -> Reply {
             "endpoint": node.endpoint,
             "roles": node.roles,
             "state": node.state,
+            "version": node.program_version,
+            "jobs": node.jobs_count,
+            "fault": node.fault,
             "is_leader": status.leader_node_id == Some(node.node_id),
         })
     });

@@ -10,7 +10,7 @@ use axum::{Extension, Json};
 use futures::StreamExt;
 use serde_json::json;
 use tidegate_change::view::{ViewState, ViewStatus};
-use tidegate_change::{Code, Error, LastingWarning, LastingWarnings, Result};
+use tidegate_change::{AcceptedCauses, Code, Error, LastingWarning, LastingWarnings, Result};
 use tidegate_cluster::metadata::{Refusal, TableId, TableState, TableStatus};
 use tidegate_engine::access::{Caller, Permission};
 use tidegate_engine::batches::BatchStatus;
@@ -43,7 +43,7 @@ pub(super) async fn attention(
     let tables = survey.read_problems(visible).await.into_iter();
     let tables = tables
         .filter(|(_, problems)| !problems.is_empty())
-        .map(|(name, problems)| json!({"name": name, "has_page": survey.has_page(name), "problems": problems}));
+        .map(|(name, problems)| json!({"name": name, "has_page": survey.has_page(name), "can_read": survey.can_read(name), "problems": problems}));
     let pipelines = survey.pipelines.iter().filter(|_| can_monitor);
     let pipelines = pipelines.flat_map(problems::of_pipeline);
     Ok(Json(json!({
@@ -68,7 +68,7 @@ pub(super) struct Survey<'a> {
     mirrored: BTreeMap<String, Condition>,
     /// By name; none if they could not be read in time.
     views: Option<BTreeMap<String, ViewStatus>>,
-    /// The latest batch of each table that failed on this node, with its time.
+    /// The latest batch of each table that failed, with its time.
     failed_batches: BTreeMap<TableId, (i64, Arc<Error>)>,
 }
 
@@ -103,8 +103,12 @@ impl<'a> Survey<'a> {
                 failures.push((record.table_id.clone(), (time_ms, error)));
             }
         }
-        failures.sort_by_key(|(_, (time_ms, _))| *time_ms);
         let state = serving.embedded.member().state();
+        let recorded = state.jobs.failed_batches();
+        failures.extend(recorded.map(|(table, time_ms, failure)| {
+            (table.clone(), (time_ms, Arc::new(failure.to_error())))
+        }));
+        failures.sort_by_key(|(_, (time_ms, _))| *time_ms);
         let tables = state
             .tables
             .iter()
@@ -136,6 +140,10 @@ impl<'a> Survey<'a> {
     /// Whether the table exists and the caller may open its page.
     pub(super) fn has_page(&self, table: &str) -> bool {
         self.tables.contains_key(table) && self.caller.allows(Permission::Inspect(table))
+    }
+
+    pub(super) fn can_read(&self, table: &str) -> bool {
+        self.caller.allows(Permission::Read(table))
     }
 
     pub(super) fn view(&self, table: &str) -> Option<&ViewStatus> {
@@ -203,6 +211,10 @@ impl<'a> Survey<'a> {
                 }
                 TableStatus::Active => {}
             }
+        }
+        for problem in &mut found {
+            let offered = problem.hint.as_deref().and_then(AcceptedCauses::offered_by);
+            problem.accepts = offered.map(str::to_owned);
         }
         found.extend(stored);
         found.sort_by_key(|problem| problem.state);

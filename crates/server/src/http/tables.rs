@@ -2,11 +2,15 @@
 
 use std::sync::Arc;
 
+use arrow::datatypes::FieldRef;
 use axum::extract::State;
 use axum::{Extension, Json};
 use futures::StreamExt;
 use serde_json::{Value, json};
-use tidegate_change::{Error, Result, TableVersion};
+use tidegate_apply::is_not_null;
+use tidegate_change::types::sql_name;
+use tidegate_change::{Error, Result, TableSpec, TableVersion};
+use tidegate_delta::TableSnapshot;
 use tidegate_engine::access::{Caller, Permission};
 use tidegate_engine::lineage::Lineage;
 use tidegate_engine::reader::resolved_spec;
@@ -58,8 +62,6 @@ pub(super) async fn describe(
     let (mut table, commits) = summary(&site, &survey, &embedded.reader(), &name).await?;
     table["storage"] = json!(embedded.storage_meter().total([name.as_str()]).await);
     let snapshot = embedded.cluster().known_snapshot(&name).await?;
-    let schema: Value = serde_json::from_str(&snapshot.metadata.schema_string)
-        .map_err(|e| Error::corrupt("invalid table schema").with_source(e))?;
     let mut feeds = Vec::new();
     for (pipeline, target) in survey.feeds(&name) {
         feeds.push(json!({
@@ -75,22 +77,40 @@ pub(super) async fn describe(
     };
     let workers = embedded.options.workers.range_workers(&name);
     let ranges = KeyRangeInfo::list(&name, &snapshot, &workers, &caller)?;
-    let spec = json!(resolved_spec(&name, &snapshot)?.spec);
+    let spec = resolved_spec(&name, &snapshot)?.spec;
+    let columns = columns(&spec, &snapshot)?;
+    let rejects_retention_ms = spec.rejects_retention.ms();
+    let spec = json!(spec);
     Ok(Json(json!({
         "now_ms": survey.now_ms(),
         "table": table,
-        "can_read": caller.allows(Permission::Read(&name)),
         "can_write": caller.allows(Permission::Write(&name)),
         "recompute_reason": recorded.and_then(|lineage| lineage.refresh?.recompute_reason),
         "feeds": feeds,
         "lineage": lineage,
         "key_ranges": Vec::from_iter(ranges.iter().map(key_range)),
         "expectations": ExpectationTotals::of(&commits),
-        "columns": schema["fields"],
+        "columns": columns,
+        "rejects_retention_ms": rejects_retention_ms,
         // JavaScript would round the spec's large numbers.
         "spec_text": format!("{spec:#}"),
         "spec": spec,
     })))
+}
+
+/// The columns as SQL describes them. A NULL key is rejected, whatever the Delta schema allows.
+fn columns(spec: &TableSpec, snapshot: &TableSnapshot) -> Result<Vec<Value>> {
+    let schema = spec.sql_schema(snapshot.schema().arrow())?;
+    let column = |field: &FieldRef| {
+        let name = field.name();
+        Ok(json!({
+            "name": name,
+            "type": sql_name(field.data_type())?,
+            "nullable": field.is_nullable() && !is_not_null(spec, name) && !spec.keys.contains(name),
+            "generated": spec.generation(name),
+        }))
+    };
+    schema.fields().iter().map(column).collect()
 }
 
 /// The key and the node id are text, because JavaScript would round large numbers.
@@ -166,10 +186,9 @@ async fn summary(
     let embedded = &site.serving()?.embedded;
     let (id, table) = embedded.cluster().known_table_named(name).await?;
     let snapshot = embedded.cluster().known_snapshot(name).await?;
-    let commits = site
-        .activity
-        .recent(&id, &reader.log(name)?, snapshot.version)
-        .await?;
+    let log = reader.log(name)?;
+    let commits = site.activity.recent(&id, &log, snapshot.version).await?;
+    let rejects = site.activity.rejects(&id, &log, &snapshot).await?;
     let description =
         TableDescription::of(name, embedded.lake().shown(&table.location), &snapshot, 0)?;
     let mut summary = status(survey, name, of_warnings(&description.warnings));
@@ -183,6 +202,7 @@ async fn summary(
             "last_batch_ms",
             json!(table.marks.iter().map(|mark| mark.time_ms).max()),
         ),
+        ("rejects", json!(rejects)),
         ("commits", json!(commits)),
     ] {
         summary[field] = value;
@@ -207,6 +227,7 @@ fn status(survey: &Survey<'_>, name: &str, stored: Vec<Problem>) -> Value {
     };
     json!({
         "name": name,
+        "can_read": survey.can_read(name),
         "state": state,
         "error": error,
         "condition": worst(&problems).min(survey.resting_condition(name)),

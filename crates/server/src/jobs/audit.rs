@@ -1,8 +1,9 @@
-//! Audits a change that outlives its call.
+//! Records the end of a change that outlives its call.
 
 use std::sync::Arc;
 
 use tidegate_change::{Code, Error};
+use tidegate_cluster::format::Feature;
 use tidegate_cluster::metadata::{Job, JobOutcome};
 use tidegate_engine::access::Caller;
 use tidegate_engine::batches::{BatchRecord, BatchStatus};
@@ -26,12 +27,23 @@ pub(crate) fn conclude_with_job(caller: &Caller, serving: &Serving, job: &Arc<Jo
 
 /// Records the result of a batch when it ends. A client may hang up as soon as its batch is accepted, so the
 /// status of the call does not show whether the batch committed.
-pub(crate) fn conclude_with_batch(caller: &Caller, record: &Arc<BatchRecord>) {
+///
+/// The cluster also remembers a failure, which would otherwise be lost when this node restarts.
+pub(crate) fn conclude_with_batch(caller: &Caller, serving: &Serving, record: &Arc<BatchRecord>) {
     let (detached, record) = (caller.detach(), Arc::clone(record));
+    let tables = Arc::clone(&serving.embedded);
     tokio::spawn(async move {
         match record.ended().await {
             BatchStatus::Succeeded(_) => detached.conclude(None),
-            BatchStatus::Failed(error, _) => detached.conclude(Some(&error)),
+            BatchStatus::Failed(error, failed_ms) => {
+                detached.conclude(Some(&error));
+                let (jobs, table) = (&tables.coordinator.jobs, record.table_id.clone());
+                if Feature::STATEMENT_JOBS.is_in(tables.member().protocol())
+                    && let Err(error) = jobs.note_failed_upload(table, &error, failed_ms).await
+                {
+                    tracing::warn!(table = record.table, %error, "failed to record the failure of a batch");
+                }
+            }
             _ => detached.conclude(Some(&Error::new(Code::Cancelled, "cancelled"))),
         }
     });

@@ -53,7 +53,7 @@ impl Submitted {
     pub(crate) fn audit(&self, caller: &Caller, serving: &Serving) {
         match self {
             Self::Job(job) => audit::conclude_with_job(caller, serving, job),
-            Self::Local(record) => audit::conclude_with_batch(caller, record),
+            Self::Local(record) => audit::conclude_with_batch(caller, serving, record),
             Self::Ended(_) => {}
         }
     }

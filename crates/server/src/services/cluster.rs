@@ -65,6 +65,10 @@ impl ClusterApi {
             let id = NodeId(node.node_id);
             node.jobs_count = self.jobs_count(&state, id).filter(|_| status.leads());
             let exclusion = state.placement.excluded.get(&id);
+            let is_compute = status.member(id).is_some_and(|known| known.peer.is_compute);
+            if is_compute && node.state == "dead" {
+                node.roles.insert(0, "coordinator".to_owned());
+            }
             node.fault = exclusion.map_or_else(String::new, |exclusion| exclusion.reason.clone());
         }
         let diagnosis = self.serving.health.diagnosis();
@@ -73,6 +77,15 @@ impl ClusterApi {
             endpoint: warning.endpoint.clone(),
             message: warning.message.clone(),
             hint: warning.hint.clone(),
+        });
+        let works = |node: &v1::Node| {
+            node.roles.iter().any(|role| role == "worker") && node.state != "dead"
+        };
+        let no_worker = (status.leader.is_some() && !nodes.iter().any(works)).then(|| v1::ClusterWarning {
+            code: "NO_WORKER".to_owned(),
+            endpoint: String::new(),
+            message: "no worker is live, so batches and jobs wait or fail".to_owned(),
+            hint: "restart the workers, or start a node with the role worker; waiting jobs then continue".to_owned(),
         });
         let tolerance = status.failure_tolerance(node_timeout);
         v1::GetClusterStatusResponse {
@@ -90,7 +103,7 @@ impl ClusterApi {
             problems: Vec::new(),
             protocol: state.protocol,
             failure_tolerance: tolerance.and_then(|count| u32::try_from(count).ok()),
-            warnings: warnings.collect(),
+            warnings: no_worker.into_iter().chain(warnings).collect(),
         }
     }
 

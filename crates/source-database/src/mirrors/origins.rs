@@ -9,8 +9,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use tidegate_capture::mirror::MirrorName;
 use tidegate_capture::{Address, Dialect};
 use tidegate_change::{Code, Error, Result};
-use tidegate_cluster::metadata::PIPELINE_PREFIX;
+use tidegate_cluster::metadata::{PIPELINE_PREFIX, TableState};
 use tidegate_engine::embedded::origin::SourceOrigin;
+use tidegate_stream::checkpoint::Checkpoint;
+use tidegate_stream::spec::StreamSpec;
 
 use super::MirrorSession;
 use crate::spec::DatabaseSettings;
@@ -55,54 +57,23 @@ impl RunOrigin {
             self.address.marks_within(database).collect(),
         )
     }
-}
-
-impl MirrorSession {
-    /// The current marks of a table, whichever pipeline stored them.
-    fn stored_marks(&self, table: &str) -> BTreeSet<&str> {
-        let offsets = self
-            .stored(table)
-            .into_iter()
-            .flat_map(|state| &state.offsets);
-        let marks = Vec::from_iter(offsets.filter_map(|(name, version)| {
-            let (_, position) = name.strip_prefix(PIPELINE_PREFIX)?.split_once(':')?;
-            Some((position.strip_prefix(POSITION_PREFIX)?, *version))
-        }));
-        let latest = marks.iter().map(|(_, version)| *version).max();
-        let current = marks
-            .into_iter()
-            .filter(|(_, version)| Some(*version) == latest);
-        current.map(|(mark, _)| mark).collect()
-    }
-
-    /// The positions that record the origin of a table's next batch, unless the table has them.
-    pub(super) fn origin_positions(&self, name: &str, source: &str) -> BTreeMap<String, i64> {
-        let table = MirrorName::parse(name).table;
-        let (identity, address) = self.origin.marks(name, source);
-        let stored = self.stored_marks(table);
-        if identity.iter().all(|mark| stored.contains(mark.as_str())) {
-            return BTreeMap::new();
-        }
-        let version = self
-            .stored(table)
-            .map_or(0, |state| state.next_version().0.cast_signed());
-        let marks = identity.into_iter().chain(address);
-        marks
-            .map(|mark| (format!("{POSITION_PREFIX}{mark}"), version))
-            .collect()
-    }
 
     /// Fails if this pipeline is about to take over a table that has the rows of an unrelated database.
-    pub(super) fn check_origin(&self, name: &str, source: &str) -> Result<()> {
+    pub(crate) fn check(
+        &self,
+        spec: &StreamSpec,
+        checkpoint: &Checkpoint,
+        stored: Option<&TableState>,
+        name: &str,
+        source: &str,
+    ) -> Result<()> {
         let table = MirrorName::parse(name).table;
-        let progress = self.checkpoint.tables.get(table);
-        if progress.is_some_and(|progress| progress.settings.is_some())
-            || self.spec.replaces_tables()
-        {
+        let progress = checkpoint.tables.get(table);
+        if progress.is_some_and(|progress| progress.settings.is_some()) || spec.replaces_tables() {
             return Ok(());
         }
-        let (identity, address) = self.origin.marks(name, source);
-        let stored = self.stored_marks(table);
+        let (identity, address) = self.marks(name, source);
+        let stored = stored_marks(stored);
         if stored.is_empty()
             || identity
                 .union(&address)
@@ -116,5 +87,44 @@ impl MirrorSession {
             "give the table another `name` in the pipeline file; to replace its rows, pass --replace-tables, or set \
              `replace_tables: true` beside the source's `url`",
         ))
+    }
+}
+
+/// The current marks of a table, whichever pipeline stored them.
+fn stored_marks(table: Option<&TableState>) -> BTreeSet<&str> {
+    let offsets = table.into_iter().flat_map(|state| &state.offsets);
+    let marks = Vec::from_iter(offsets.filter_map(|(name, version)| {
+        let (_, position) = name.strip_prefix(PIPELINE_PREFIX)?.split_once(':')?;
+        Some((position.strip_prefix(POSITION_PREFIX)?, *version))
+    }));
+    let latest = marks.iter().map(|(_, version)| *version).max();
+    let current = marks
+        .into_iter()
+        .filter(|(_, version)| Some(*version) == latest);
+    current.map(|(mark, _)| mark).collect()
+}
+
+impl MirrorSession {
+    /// The positions that record the origin of a table's next batch, unless the table has them.
+    pub(super) fn origin_positions(&self, name: &str, source: &str) -> BTreeMap<String, i64> {
+        let table = MirrorName::parse(name).table;
+        let (identity, address) = self.origin.marks(name, source);
+        let stored = stored_marks(self.stored(table));
+        if identity.iter().all(|mark| stored.contains(mark.as_str())) {
+            return BTreeMap::new();
+        }
+        let version = self
+            .stored(table)
+            .map_or(0, |state| state.next_version().0.cast_signed());
+        let marks = identity.into_iter().chain(address);
+        marks
+            .map(|mark| (format!("{POSITION_PREFIX}{mark}"), version))
+            .collect()
+    }
+
+    pub(super) fn check_origin(&self, name: &str, source: &str) -> Result<()> {
+        let stored = self.stored(MirrorName::parse(name).table);
+        self.origin
+            .check(&self.spec, &self.checkpoint, stored, name, source)
     }
 }

@@ -1,10 +1,12 @@
 //! A database behind the interface of a source.
 //!
-//! `origin` identifies the database, `recopy` has tables copied again, and `release` removes a replication slot.
+//! `origin` identifies the database, `recopy` has tables copied again, `release` removes a replication slot, and `takeover`
+//! checks the existing targets.
 
 mod origin;
 mod recopy;
 mod release;
+mod takeover;
 
 use futures::future::BoxFuture;
 use tidegate_capture::mirror::{self, Capture, Database, MirrorName, SourceTable, member_name};
@@ -304,10 +306,10 @@ async fn inventory(host: &Host, spec: &StreamSpec, source: &DatabaseSpec) -> Res
             {
                 inventory.add(name, Vec::new(), None);
             }
-            return Ok(inventory);
+            return takeover::with_refusals(inventory, host, spec, &checkpoint, &address).await;
         }
     }
-    match source.dialect {
+    let inventory = match source.dialect {
         Dialect::Postgres => {
             let found = postgres::survey(&address, spec, &checkpoint).await?;
             check_room::<Postgres>(host, spec, &found.0)?;
@@ -318,7 +320,8 @@ async fn inventory(host: &Host, spec: &StreamSpec, source: &DatabaseSpec) -> Res
             check_room::<Mysql>(host, spec, &found.0)?;
             list(host, spec, &checkpoint, found, inventory).await
         }
-    }
+    };
+    takeover::with_refusals(inventory?, host, spec, &checkpoint, &address).await
 }
 
 /// Fails if a target's filter cannot be evaluated.

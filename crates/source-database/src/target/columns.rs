@@ -201,7 +201,7 @@ pub(crate) async fn grow(
 ) -> Result<bool> {
     let sink = session.host.sink.clone();
     let stored = sink.resolved(table).await?;
-    check_writer(session, &stored.spec)?;
+    check_writer(&session.host, session.spec.name(), &stored.spec)?;
     let columns = columns_of(layout, &stored.spec)?;
     check_names(&columns)?;
     for column in &columns {

@@ -18,6 +18,7 @@ use tidegate_cluster::coordinator::Replacement;
 use tidegate_cluster::metadata::PIPELINE_PREFIX;
 use tidegate_engine::Sink;
 use tidegate_privacy::identity::Followed;
+use tidegate_stream::host::Host;
 use tidegate_stream::session::Session;
 use tidegate_stream::spec::{Target, invalid, is_merged, is_plain};
 
@@ -95,7 +96,7 @@ enum Change {
 
 /// Fails if the table cannot take the change.
 fn change_of(session: &Session, stored: &ResolvedSpec, layout: &Layout) -> Result<Change> {
-    check_writer(session, &stored.spec)?;
+    check_writer(&session.host, session.spec.name(), &stored.spec)?;
     let doubling = (stored.spec.mode == TableMode::Append)
         .then(|| "a new copy would append the source's rows again".to_owned());
     if let Some(change) = doubling.or(fixed_change(stored, layout)?) {
@@ -398,13 +399,15 @@ async fn prepare_with(
 }
 
 /// A copy replaces all columns and rows, so it must not take a table that something else writes.
-fn check_writer(session: &Session, spec: &TableSpec) -> Result<()> {
-    let state = session.host.sink.local_state();
-    let offsets = session.stored(&spec.name).map(|table| &table.offsets);
+pub(crate) fn check_writer(host: &Host, mirror: &str, spec: &TableSpec) -> Result<()> {
+    let state = host.sink.local_state();
+    let offsets = state
+        .table_named(&spec.name)
+        .map(|(_, table)| &table.offsets);
     let writes = |pipeline: &&String| {
         let prefix = format!("{PIPELINE_PREFIX}{pipeline}:");
         let mut names = offsets.into_iter().flat_map(BTreeMap::keys);
-        *pipeline != session.spec.name() && names.any(|name| name.starts_with(&prefix))
+        *pipeline != mirror && names.any(|name| name.starts_with(&prefix))
     };
     let message = match state.pipelines.keys().find(writes) {
         Some(other) => format!("pipeline {other} writes it"),

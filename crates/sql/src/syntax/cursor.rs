@@ -1,5 +1,6 @@
 //! A position in the tokens of one statement, and the building blocks of the grammar.
 
+use datafusion::sql::sqlparser::keywords::{Keyword, RESERVED_FOR_TABLE_ALIAS};
 use datafusion::sql::sqlparser::parser::{Parser, ParserError};
 use datafusion::sql::sqlparser::tokenizer::{Location, Token, TokenWithSpan};
 use tidegate_change::{Error, Result};
@@ -96,9 +97,25 @@ impl Cursor {
     }
 
     pub(super) fn expect_end(&self) -> Result<()> {
+        let is_plain_name = |token: &Token| matches!(token, Token::Word(word) if word.keyword == Keyword::NoKeyword && word.quote_style.is_none());
+        let before = (0..self.parser.index())
+            .rev()
+            .map(|index| self.parser.token_at(index));
+        let mut before = before.filter(|own| !matches!(own.token, Token::Whitespace(_)));
+        let previous = before
+            .next()
+            .unwrap_or_else(|| self.parser.peek_token_ref());
         match self.peek(0) {
             Token::EOF => Ok(()),
-            Token::Word(_) => Err(self.unsupported("clause")),
+            Token::Word(word) if RESERVED_FOR_TABLE_ALIAS.contains(&word.keyword) => {
+                Err(self.unsupported("clause"))
+            }
+            // The parser has taken a misspelled keyword, as in `FROM t WHER id = 1`, for an alias.
+            next if is_plain_name(&previous.token) => {
+                let message = format!("syntax error near {previous} {next}");
+                Err(at(previous.span.start, invalid(message)))
+            }
+            next @ Token::Word(_) if !is_plain_name(next) => Err(self.unsupported("clause")),
             _ => Err(self.expected("the end of the statement")),
         }
     }

@@ -37,7 +37,8 @@ fn obstacles_after(mut known: Obstacles, report: &ViewReport, now_ms: i64) -> Ob
             code: Some(error.code.clone()),
             // The error's own hint can list the columns of inputs that a reader of the view may not inspect.
             hint: Some(
-                "correct the query or its input; REFRESH MATERIALIZED VIEW shows the full error"
+                "correct the query or its input; for the full error, run REFRESH MATERIALIZED VIEW with `tidegate sql`, or press \
+                 Refresh on the view's page in the console"
                     .to_owned(),
             ),
             since_ms: since_ms(known.failure.take()),

@@ -33,7 +33,7 @@ pub(super) struct Columns {
     /// The name that each column of the view now has in the result.
     pub(super) result_names: Vec<String>,
     pub(super) warnings: Vec<String>,
-    /// A message for each column that keeps a type which may no longer fit.
+    /// A message for each column that keeps a type which may no longer fit, and one if the query has new columns.
     pub(super) outdated: Vec<String>,
     /// The new types, by the position of their column.
     new_types: Vec<(usize, DataType)>,
@@ -169,9 +169,9 @@ pub(super) fn match_columns(
     let stored = declared_columns(view)?;
     let mut columns = Columns::default();
     if result.fields().len() > stored.fields().len() {
-        columns.warnings.push(format!(
-            "warning: the query of {table} has new columns; {REMEDY}"
-        ));
+        columns
+            .outdated
+            .push(format!("the query of {table} has new columns; {REMEDY}"));
     }
     for (position, column) in stored.fields().iter().enumerate() {
         let name = column.name();

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    ALIASES_MAX, Job, JobNumber, JobOrder, JobOutage, JobOutcome, JobRequest, JobType,
+    ALIASES_MAX, Job, JobFailure, JobNumber, JobOrder, JobOutage, JobOutcome, JobRequest, JobType,
     UNFINISHED_BYTES_MAX, UNFINISHED_MAX, statements,
 };
 use crate::format::Feature;
@@ -77,6 +77,15 @@ pub enum JobChange {
         /// The proposer's time, milliseconds.
         now_ms: i64,
     },
+    /// Records that a batch without a job has failed, so that every node can show it until the next batch commits.
+    FailedUpload {
+        /// Its table.
+        table: TableId,
+        /// Its error.
+        failure: Arc<JobFailure>,
+        /// When it failed, in milliseconds.
+        failed_ms: i64,
+    },
     /// Replaces finished jobs by copies without plain digests.
     Redact(Vec<Job>),
     /// Records the outcome, unless the job has a prepared commit.
@@ -134,6 +143,15 @@ impl JobChange {
             Self::Seal { job, owner } => {
                 require_owner(state, *job, owner)?;
                 job_mut(state, *job)?.is_sealed = true;
+            }
+            Self::FailedUpload {
+                table,
+                failure,
+                failed_ms,
+            } => {
+                state.table(table)?;
+                let uploads = &mut Arc::make_mut(&mut state.jobs).failed_uploads;
+                uploads.insert(table.clone(), (*failed_ms, Arc::clone(failure)));
             }
             Self::Redact(jobs) => {
                 for known in &mut Arc::make_mut(&mut state.jobs).finished {

@@ -261,13 +261,28 @@ pub struct Jobs {
     unfinished: BTreeMap<JobNumber, Arc<Job>>,
     /// In the order in which they finished.
     finished: VecDeque<Arc<Job>>,
+    /// The time and the error of each table's latest batch, if that had no job and failed.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    failed_uploads: BTreeMap<TableId, (i64, Arc<JobFailure>)>,
 }
 
 impl Jobs {
     /// Whether there are none.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.unfinished.is_empty() && self.finished.is_empty()
+        self.unfinished.is_empty() && self.finished.is_empty() && self.failed_uploads.is_empty()
+    }
+
+    /// The recorded failures of batches, with their tables and times.
+    pub fn failed_batches(&self) -> impl Iterator<Item = (&TableId, i64, &JobFailure)> {
+        let of_jobs = self.finished.iter().filter_map(|job| match &job.end {
+            Some((JobOutcome::Failed(failure), time_ms)) if job.request.kind == JobType::Batch => {
+                Some((&job.request.table, *time_ms, failure))
+            }
+            _ => None,
+        });
+        let uploads = self.failed_uploads.iter();
+        of_jobs.chain(uploads.map(|(table, (time_ms, failure))| (table, *time_ms, &**failure)))
     }
 
     /// The unfinished jobs, oldest first.
@@ -372,6 +387,7 @@ impl Jobs {
 
 /// Fails the jobs of a table that is dropped. They name it, so they would otherwise work on its successor.
 pub(super) fn note_drop(state: &mut State, table: &TableId) {
+    forget_failed_upload(state, table);
     let own = state
         .jobs
         .unfinished()
@@ -383,14 +399,24 @@ pub(super) fn note_drop(state: &mut State, table: &TableId) {
     }
 }
 
+fn forget_failed_upload(state: &mut State, table: &TableId) {
+    if state.jobs.failed_uploads.contains_key(table) {
+        Arc::make_mut(&mut state.jobs).failed_uploads.remove(table);
+    }
+}
+
 /// Finishes the job that a finalized attempt completes, if any.
 pub(super) fn note_commit(
     state: &mut State,
+    table: &TableId,
     attempt: &Attempt,
     version: TableVersion,
     time_ms: i64,
 ) {
     order::note_commit(state, attempt);
+    if attempt.kind == CommitKind::Batch {
+        forget_failed_upload(state, table);
+    }
     let job = attempt.job.and_then(|number| state.jobs.active(number));
     if let Some(number) = job
         .filter(|job| job.request.kind.ends_with(attempt.kind))

@@ -10,7 +10,8 @@ async function request(path, options = {}) {
   const headers = { ...options.headers };
   if (hasToken()) headers.authorization = `Bearer ${sessionStorage.getItem(TOKEN)}`;
   const response = await fetch(`api/${path}`, { ...options, headers }).catch((cause) => {
-    throw new Error("The node is unreachable.", { cause });
+    const hint = "Check that it is running, or open the console of another metadata node.";
+    throw Object.assign(new Error("The node is unreachable.", { cause }), { hint });
   });
   if (response.ok) return response.json();
   const details = await response.json().catch(() => ({ message: `HTTP status ${response.status}` }));

@@ -1,6 +1,6 @@
 // Throughput and freshness, computed from the recent commits of tables (latest first), and the lag of pipelines.
 
-import { card, empty, html, svg } from "./elements.js";
+import { card, empty, html } from "./elements.js";
 import { compact, duration, timestamp } from "./format.js";
 
 const BUCKETS = 30;
@@ -75,9 +75,9 @@ function axes(top, range, format) {
     const [x, y] = [between(PLOT.left, PLOT.right), between(PLOT.bottom, PLOT.top)];
     const time = clock(between(range.start, range.end)) + (anchor === "end" ? " UTC" : "");
     return [
-      svg("line", { x1: PLOT.left, x2: PLOT.right, y1: y, y2: y }),
-      svg("text", { x: PLOT.left - 8, y: y + 4, "text-anchor": "end" }, format(between(0, top))),
-      svg("text", { x, y: PLOT.bottom + 20, "text-anchor": anchor }, time),
+      html("line", { x1: PLOT.left, x2: PLOT.right, y1: y, y2: y }),
+      html("text", { x: PLOT.left - 8, y: y + 4, "text-anchor": "end" }, format(between(0, top))),
+      html("text", { x, y: PLOT.bottom + 20, "text-anchor": anchor }, time),
     ];
   });
 }
@@ -87,7 +87,7 @@ const BUCKET_WIDTH = (PLOT.right - PLOT.left) / BUCKETS;
 function bars(points) {
   const width = BUCKET_WIDTH - 4;
   return points.map(([x, y]) =>
-    svg("rect", { class: "bar", x: x - width / 2, y, width, height: PLOT.bottom - y, rx: 2 }),
+    html("rect", { class: "bar", x: x - width / 2, y, width, height: PLOT.bottom - y, rx: 2 }),
   );
 }
 
@@ -104,7 +104,7 @@ function area(points) {
       const [first, last] = [run[0], run.at(-1)];
       const line = [[first[0] - BUCKET_WIDTH / 2, first[1]], ...run, [last[0] + BUCKET_WIDTH / 2, last[1]]];
       const outline = [[line[0][0], PLOT.bottom], ...line, [line.at(-1)[0], PLOT.bottom]];
-      return [svg("polygon", { points: outline.join(" ") }), svg("polyline", { points: line.join(" ") })];
+      return [html("polygon", { points: outline.join(" ") }), html("polyline", { points: line.join(" ") })];
     });
 }
 
@@ -117,11 +117,11 @@ function chart(title, note, values, range, format, draw, axisMin = 0) {
   const points = values.map(point);
   const tooltips = values.map((value, index) => {
     const time = timestamp(range.start + index * range.step);
-    const text = svg("title", {}, `${time}: ${value === null ? "unknown" : format(value)}`);
-    return svg("rect", { class: "hover", x: left(index), y: PLOT.top, width: BUCKET_WIDTH, height }, text);
+    const text = html("title", {}, `${time}: ${value === null ? "unknown" : format(value)}`);
+    return html("rect", { class: "hover", x: left(index), y: PLOT.top, width: BUCKET_WIDTH, height }, text);
   });
   const attributes = { class: "chart", viewBox: "0 0 560 184", role: "img", "aria-label": title };
-  return card(title, note, svg("svg", attributes, axes(top, range, format), draw(points), tooltips));
+  return card(title, note, html("svg", attributes, axes(top, range, format), draw(points), tooltips));
 }
 
 /** Throughput, with the samples of `lag` if a pipeline writes any of the tables, and otherwise with their freshness. */
@@ -177,7 +177,7 @@ export function sparkline(values) {
   const top = maximum(values) || 1;
   const marks = values.map((value, index) => {
     const height = Math.max((value / top) * 20, 1);
-    return svg("rect", { class: "bar", x: index * 4, y: 20 - height, width: 3, height });
+    return html("rect", { class: "bar", x: index * 4, y: 20 - height, width: 3, height });
   });
-  return svg("svg", { class: "sparkline", width: BUCKETS * 4, height: 20, "aria-hidden": true }, marks);
+  return html("svg", { class: "sparkline", width: BUCKETS * 4, height: 20, "aria-hidden": true }, marks);
 }

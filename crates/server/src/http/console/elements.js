@@ -1,31 +1,29 @@
 // Building blocks. Strings always become text nodes; the content security policy forbids parsing them as HTML.
 
 import { bytes, count, plural } from "./format.js";
+import { Component, Fragment, h } from "./preact.js";
 
 const TONES = {
   good: ["active", "live", "running", "ready", "recovered", "insert", "succeeded", "following", "current", "healthy"],
-  bad: ["quarantined", "unreadable", "dead", "gone", "failed", "failing", "error", "not ready", "delete", "stale", "different", "blocked"],
-  warning: ["paused", "stopped", "starting", "lagging", "warned", "draining", "dropping", "unknown", "degraded", "exists", "not followed", "waiting"],
-  accent: ["leader", "key", "update_postimage", "queued", "copying", "comparing", "behind"],
+  bad: ["quarantined", "unreadable", "dead", "gone", "failed", "failing", "error", "not ready", "delete", "stale", "different", "blocked", "fail"],
+  warning: ["paused", "stopped", "starting", "lagging", "warned", "draining", "dropping", "unknown", "degraded", "exists", "not followed", "waiting", "incomplete", "skip"],
+  accent: ["leader", "generated", "key", "update_postimage", "queued", "copying", "comparing", "behind"],
 };
 
-/** Replaces the children of an element. Lists are flattened, and `null` and `false` are skipped. */
-export function fill(element, ...children) {
-  element.replaceChildren(...children.flat(Infinity).filter((child) => child != null && child !== false));
-  return element;
+/** Draws the page again from the data that it has, after a handler has changed its state. */
+export const redraw = () => dispatchEvent(new Event("redraw"));
+
+/** An element of HTML or SVG. A function among the attributes handles the event of that name. */
+export function html(tag, attributes = {}, ...children) {
+  const property = ([name, value]) => {
+    if (typeof value === "function") return [`on${name}`, value];
+    return [name, value === false && name.startsWith("aria-") ? null : value];
+  };
+  return h(tag, Object.fromEntries(Object.entries(attributes).map(property)), ...children);
 }
 
-function build(element, attributes, children) {
-  for (const [name, value] of Object.entries(attributes)) {
-    if (typeof value === "function") element.addEventListener(name, value);
-    else if (value != null && value !== false) element.setAttribute(name, value);
-  }
-  return fill(element, children);
-}
-
-export const html = (tag, attributes = {}, ...children) => build(document.createElement(tag), attributes, children);
-export const svg = (tag, attributes = {}, ...children) =>
-  build(document.createElementNS("http://www.w3.org/2000/svg", tag), attributes, children);
+/** Gives an item of a list its identity, so that its focus, selection and state follow it when the list changes. */
+export const keyed = (key, ...children) => h(Fragment, { key }, ...children);
 
 export const href = (...path) => `#/${path.map(encodeURIComponent).join("/")}`;
 export const link = (text, ...path) => html("a", { href: href(...path) }, text);
@@ -43,7 +41,7 @@ export const card = (title, note, ...content) =>
   html("section", { class: "card" }, html("header", {}, html("h2", {}, title), muted(note)), content);
 
 export function stats(values) {
-  const stat = ([name, value]) => html("div", { class: "card" }, html("dt", {}, name), html("dd", {}, value));
+  const stat = ([name, value]) => html("div", { key: name, class: "card" }, html("dt", {}, name), html("dd", {}, value));
   return html("dl", { class: "stats" }, Object.entries(values).map(stat));
 }
 
@@ -64,35 +62,51 @@ export function storageStats(usage) {
   };
 }
 
-/** A command or SQL, with a button that copies it. */
-export function copyable(text) {
-  const block = html("pre", { class: "block" }, text);
-  async function click() {
+class CopyableText extends Component {
+  async copy(block) {
     try {
-      await navigator.clipboard.writeText(text);
-      fill(button, "Copied");
+      await navigator.clipboard.writeText(this.props.text);
+      this.setState({ label: "Copied" });
     } catch {
       // Browsers provide the clipboard only over HTTPS or on loopback.
       getSelection().selectAllChildren(block);
-      fill(button, "Press Ctrl+C");
+      this.setState({ label: "Press Ctrl+C" });
     }
   }
-  const button = html("button", { class: "action", type: "button", click }, "Copy");
-  return html("div", { class: "copyable" }, block, button);
+
+  render({ text }, { label = "Copy" }) {
+    const click = ({ target }) => this.copy(target.previousSibling);
+    const button = html("button", { class: "action", type: "button", click }, label);
+    return html("div", { class: "copyable" }, html("pre", { class: "block" }, text), button);
+  }
 }
 
+/** A command or SQL, with a button that copies it. */
+export const copyable = (text) => h(CopyableText, { key: text, text });
+
 export const field = (label, control, ...help) => html("div", {}, html("label", {}, label, control), muted(help));
-export const textInput = (attributes) => html("input", { autocomplete: "off", spellcheck: "false", ...attributes });
+
+/** The attributes that make a control show and change `state[name]`. */
+export function bound(state, name) {
+  const property = typeof state[name] === "boolean" ? "checked" : "value";
+  const input = ({ target }) => {
+    state[name] = target[property];
+    redraw();
+  };
+  return { [property]: state[name], input };
+}
+
+export const textInput = (attributes) => html("input", { autocomplete: "off", spellcheck: false, ...attributes });
 
 /** Its pattern keeps a pasted URL or secret from being sent. */
-export const referenceInput = (placeholder) =>
-  textInput({ required: true, pattern: "(env|file):(?!.*://).+", title: "env:NAME or file:PATH", placeholder });
+export const referenceInput = (attributes) =>
+  textInput({ required: true, pattern: "(env|file):(?!.*://).+", title: "env:NAME or file:PATH", ...attributes });
 
 /**
- * A table. Each column is `[title, row => content, class]`. `detail` may return content to show below a row, and
- * `groupOf` a heading for a run of rows.
+ * A table. Each column is `[title, row => content, class]`. `keyOf` identifies a row. `detail` may return content to show below
+ * it, and `groupOf` a heading for a run of rows.
  */
-export function grid(columns, rows, detail = () => null, groupOf = () => null) {
+export function grid(columns, rows, { keyOf = (_, index) => index, detail = () => null, groupOf = () => null } = {}) {
   const titles = columns.map(([title, , kind]) => html("th", { class: kind, scope: "col" }, title));
   const cells = (row) => columns.map(([, content, kind]) => html("td", { class: kind }, content(row)));
   const below = (content) => content && html("tr", { class: "detail" }, html("td", { colspan: columns.length }, content));
@@ -100,8 +114,8 @@ export function grid(columns, rows, detail = () => null, groupOf = () => null) {
     group &&
     (index === 0 || group !== groupOf(rows[index - 1])) &&
     html("tr", { class: "group" }, html("th", { colspan: columns.length, scope: "rowgroup" }, group));
-  const lines = rows.map((row, index) => [above(groupOf(row), index), html("tr", {}, cells(row)), below(detail(row))]);
-  const table = html("table", {}, html("thead", {}, html("tr", {}, titles)), html("tbody", {}, lines));
+  const line = (row, index) => keyed(keyOf(row, index), above(groupOf(row), index), html("tr", {}, cells(row)), below(detail(row)));
+  const table = html("table", {}, html("thead", {}, html("tr", {}, titles)), html("tbody", {}, rows.map(line)));
   return html("div", { class: "scroll" }, table);
 }
 

@@ -29,20 +29,6 @@ export function duration(seconds) {
 
 export const ago = (ms, now) => (ms == null ? "never" : `${duration((now - ms) / 1000)} ago`);
 
-/** A type of the Delta schema, in SQL notation. */
-export function dataType(type) {
-  switch (type.type) {
-    case "struct":
-      return `struct<${type.fields.map((field) => `${field.name}: ${dataType(field.type)}`).join(", ")}>`;
-    case "array":
-      return `array<${dataType(type.elementType)}>`;
-    case "map":
-      return `map<${dataType(type.keyType)}, ${dataType(type.valueType)}>`;
-    default:
-      return type;
-  }
-}
-
 const LOGICAL_VIEWS = "_views.";
 
 /** A logical view is stored as an empty table with a prefix. */

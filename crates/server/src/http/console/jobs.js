@@ -2,9 +2,9 @@
 
 import { get } from "./api.js";
 import { nodeName } from "./cluster.js";
-import { badge, card, code, empty, fill, grid, heading, html, link, muted, stats } from "./elements.js";
+import { badge, card, code, empty, grid, heading, html, link, muted, stats } from "./elements.js";
 import { bytes, count, duration, plural, timestamp } from "./format.js";
-import { action } from "./problems.js";
+import { action } from "./tasks.js";
 
 const isUnfinished = (job) => job.state === "queued" || job.state === "running";
 const note = (text) => html("div", { class: "muted" }, text);
@@ -46,7 +46,8 @@ function cancelButton({ job_id, kind, table }) {
   // A refresh can move the rows under the pointer, so the question names the job.
   const question = `Cancel the ${kind} job ${job_id}${table && ` of table ${table}`}?`;
   function check({ state }) {
-    if (state === "cancelled") return;
+    // A statement takes a moment to stop.
+    if (state === "cancelled" || (kind === "statement" && state === "running")) return;
     const reason = isUnfinished({ state }) ? "its commit is already prepared" : `it has already ${state}`;
     throw new Error(`Job ${job_id} was not cancelled, because ${reason}.`);
   }
@@ -60,24 +61,26 @@ function jobCard(title, jobs, now, showsTable) {
   const columns = [
     ["Job", details, "prose job"],
     ["Kind", (job) => [job.kind, job.statement && note(job.statement)]],
-    showsTable && ["Table", (job) => (job.table ? link(job.table, "tables", job.table, "jobs") : muted("none"))],
+    showsTable && ["Table", (job) => (job.table ? link(job.table, "tables", job.table, "jobs") : muted("none")), "name"],
     ["State", (job) => [badge(job.state), job.can_cancel && isUnfinished(job) && cancelButton(job)]],
     ["Node", (job) => [node(job), job.takeovers > 0 && note(plural(job.takeovers, "takeover"))]],
     ["Submitted (UTC)", (job) => [timestamp(job.submitted_ms), note(age(job))]],
   ];
-  const rows = jobs.length ? grid(columns.filter(Boolean), jobs) : empty("No recent jobs.");
+  const keyOf = (job) => `${job.job_id} ${job.submitted_ms}`;
+  const rows = jobs.length ? grid(columns.filter(Boolean), jobs, { keyOf }) : empty("No recent jobs.");
   return card(title, `${plural(jobs.length, "job")}, unfinished first`, rows);
 }
 
-export const jobsPage = (page) => async ({ now }) => {
-  const { jobs } = await get("jobs");
-  const total = (state) => count(jobs.filter((job) => job.state === state).length);
-  fill(
-    page,
-    heading("Jobs", "Batches by URL, SQL statements, maintenance, exports and spec changes"),
-    stats({ Running: total("running"), Queued: total("queued"), Failed: total("failed") }),
-    jobCard("Recent jobs", jobs, now, true),
-  );
+export const jobsPage = {
+  load: () => get("jobs"),
+  view({ jobs }, { now }) {
+    const total = (state) => count(jobs.filter((job) => job.state === state).length);
+    return [
+      heading("Jobs", "Batches by URL, SQL statements, maintenance, exports and spec changes"),
+      stats({ Running: total("running"), Queued: total("queued"), Failed: total("failed") }),
+      jobCard("Recent jobs", jobs, now, true),
+    ];
+  },
 };
 
 export async function jobsTab({ table, now_ms }) {

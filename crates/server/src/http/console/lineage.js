@@ -1,6 +1,6 @@
 // The tables that a table is derived from, as a graph and as a list.
 
-import { card, grid, href, html, link, muted, svg } from "./elements.js";
+import { card, grid, href, html, link, muted } from "./elements.js";
 import { count, duration, shownName } from "./format.js";
 
 const CHARACTER_WIDTH = 7.3;
@@ -75,20 +75,20 @@ function graph(name, edges) {
     const to = boxes.get(edge.table);
     const bend = to.x - COLUMN_GAP / 2;
     const line = `M${from.x + from.width} ${from.y} H${to.x - COLUMN_GAP} C${bend} ${from.y} ${bend} ${to.y} ${to.x} ${to.y}`;
-    return svg("path", { class: edge.behind_since_ms !== null && "behind", d: `${line} m-6 -4 l6 4 l-6 4` });
+    return html("path", { class: edge.behind_since_ms !== null && "behind", d: `${line} m-6 -4 l6 4 l-6 4` });
   };
   const label = ({ x, y, lines }) =>
-    lines.map((line, row) => svg("tspan", { x: x + PADDING, y: y + 4 + (row - (lines.length - 1) / 2) * LINE_HEIGHT }, line));
+    lines.map((line, row) => html("tspan", { x: x + PADDING, y: y + 4 + (row - (lines.length - 1) / 2) * LINE_HEIGHT }, line));
   const box = ([table, place]) =>
-    svg(
+    html(
       "a",
       { href: href("tables", table), "aria-label": shownName(table), "aria-current": table === name && "page" },
-      svg("title", {}, shownName(table)),
-      svg("rect", { x: place.x, y: place.y - place.height / 2, width: place.width, height: place.height, rx: 6 }),
-      svg("text", {}, label(place)),
+      html("title", {}, shownName(table)),
+      html("rect", { x: place.x, y: place.y - place.height / 2, width: place.width, height: place.height, rx: 6 }),
+      html("text", {}, label(place)),
     );
   const attributes = { class: "lineage", width, viewBox: `0 0 ${width} ${height}`, "aria-label": `Lineage of ${name}` };
-  return html("div", { class: "scroll" }, svg("svg", attributes, edges.map(arrow), [...boxes].map(box)));
+  return html("div", { class: "scroll" }, html("svg", attributes, edges.map(arrow), [...boxes].map(box)));
 }
 
 export function lineageCard(name, edges, now) {
@@ -100,5 +100,6 @@ export function lineageCard(name, edges, now) {
     ["Latest version", (edge) => (edge.latest_version === null ? "dropped" : count(edge.latest_version)), "number"],
     ["Behind", (edge) => (edge.behind_since_ms === null ? muted("no") : lag(edge.behind_since_ms)), "number"],
   ];
-  return edges.length > 0 && card("Lineage", "direct and indirect inputs", graph(name, edges), grid(columns, edges));
+  const keyOf = (edge) => `${edge.table} ${edge.input}`;
+  return edges.length > 0 && card("Lineage", "direct and indirect inputs", graph(name, edges), grid(columns, edges, { keyOf }));
 }

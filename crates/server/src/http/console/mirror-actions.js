@@ -1,9 +1,10 @@
 // The buttons of a mirror's page. Each is shown only to a role that may use it.
 
 import { post } from "./api.js";
-import { code, fill, href, html, muted } from "./elements.js";
+import { bound, code, href, html, muted, redraw } from "./elements.js";
 import { plural } from "./format.js";
-import { action, taskButton } from "./problems.js";
+import { RECOPY_EFFECT } from "./problems.js";
+import { action, taskButton } from "./tasks.js";
 
 const canDrop = (pipeline, session) => session.is_admin && !pipeline.is_foreground;
 /** A command's file and flags decide what it mirrors, so only a stored mirror can be edited. */
@@ -62,9 +63,10 @@ export const mirrorButtons = (pipeline, session) => [
 export function sourceButtons(pipeline, { source, table, state, is_selectable }, session) {
   const change = (label, path, body, question) =>
     action(label, path, { pipeline: pipeline.name }, body, { question: question + restartNote(pipeline) });
-  const recopy = `Read all rows of ${source} again? ${table} stays readable meanwhile.`;
+  const recopy = `Read all rows of ${source} again? ${table} stays readable meanwhile. ${RECOPY_EFFECT}`;
   const include = `Copy ${source} into the lake, and follow its changes?`;
-  const canRecopy = session.is_admin && ["following", "comparing", "failed"].includes(state);
+  // The copy of one table cannot start while the whole mirror fails.
+  const canRecopy = session.is_admin && !pipeline.error && ["following", "comparing", "failed"].includes(state);
   const canExclude = canEdit(pipeline, session) && !["excluded", "retired"].includes(state);
   return html(
     "span",
@@ -76,32 +78,41 @@ export function sourceButtons(pipeline, { source, table, state, is_selectable },
   );
 }
 
-/** Fills an element with the control that adds a table. The database is asked for its tables only on request. */
-export function showAddTable(element, { name: pipeline, is_foreground, state }) {
-  if (is_foreground || state === "stopped") {
-    const flags = [code("--tables"), " or ", code("--exclude")];
-    const edit = ["To change the tables, restart the command with an edited file, ", flags, ". "];
-    fill(element, muted(edit, "To drop the mirror, stop it and run ", code(`tidegate pipeline drop ${pipeline}`), "."));
-    return;
-  }
-  const reset = () => fill(element, muted("Mirror another table of this database"), taskButton("Add table", choose));
+/** Returns the function that draws the control which adds a table. The database is asked for its tables only on request. */
+export function addTableControl() {
+  const choice = { sources: [], source: "" };
 
-  async function choose() {
+  function offer(sources) {
+    Object.assign(choice, { sources, source: sources[0] });
+    redraw();
+  }
+
+  async function choose(pipeline) {
     const { sources } = await post("pipeline/unselected", {}, { pipeline });
-    if (sources.length === 0) return "The mirror already selects every table of its database.";
-    const options = sources.map((source) => html("option", { value: source }, source));
-    const choice = html("select", { "aria-label": "Table to add" }, options);
-    const cancel = html("button", { class: "action", click: reset }, "Cancel");
-    const confirmation = taskButton("Add", () => add(choice.value));
-    fill(element, choice, html("span", { class: "buttons" }, cancel, confirmation));
-    return null;
+    offer(sources);
+    return sources.length === 0 && "The mirror already selects every table of its database.";
   }
 
-  async function add(source) {
+  async function add(pipeline, source) {
     await post("pipeline/select", { add: [source] }, { pipeline });
-    reset();
+    offer([]);
     return `${source} was added to the pipeline file.`;
   }
 
-  reset();
+  return ({ name, is_foreground, state }) => {
+    if (is_foreground || state === "stopped") {
+      const flags = [code("--tables"), " or ", code("--exclude")];
+      const edit = ["To change the tables, restart the command with an edited file, ", flags, ". "];
+      return muted(edit, "To drop the mirror, stop it and run ", code(`tidegate pipeline drop ${name}`), ".");
+    }
+    if (choice.sources.length === 0) {
+      return [muted("Mirror another table of this database"), taskButton("Add table", () => choose(name))];
+    }
+    const options = choice.sources.map((source) => html("option", { value: source }, source));
+    const cancel = html("button", { class: "action", click: () => offer([]) }, "Cancel");
+    return [
+      html("select", { "aria-label": "Table to add", autofocus: true, ...bound(choice, "source") }, options),
+      html("span", { class: "buttons" }, cancel, taskButton("Add", () => add(name, choice.source))),
+    ];
+  };
 }

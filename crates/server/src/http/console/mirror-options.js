@@ -1,137 +1,127 @@
-// The parts of the mirror form that follow the connection. Each has an `element`, and returns its request `fields`.
+// The choices of the mirror form, the request that they mean, and the cards that show them.
+//
+// The choices are kept apart from the list of tables, so that neither another reference nor another check can reset them.
 
-import { badge, card, code, field, fill, grid, html, muted, referenceInput } from "./elements.js";
+import { badge, bound, card, code, field, grid, html, muted, redraw, referenceInput } from "./elements.js";
 import { count } from "./format.js";
 
 const checkbox = (attributes) => html("input", { type: "checkbox", ...attributes });
 const option = (value, text = value) => html("option", { value }, text);
 
-/** The tables of the database, each with a choice of mirroring it and of keeping its history. */
-export function tableChoice() {
-  let rows = [];
-  const future = checkbox({ checked: true });
-  const all = checkbox({ "aria-label": "Select all", input: selectAll });
-  const list = html("div", { class: "result", input: reconcile });
-  const element = card("Tables", html("label", {}, future, " Also mirror future tables of the default schema"), list);
-  const names = (condition) => rows.filter(condition).map((row) => row.source);
-  const selected = () => names((row) => row.mirror.checked);
-  const columnsOf = (source) => rows.find((row) => row.source === source)?.value_columns ?? [];
+export const defaultChoices = () => ({
+  url: "",
+  name: "",
+  publication: "",
+  future: true,
+  /** By source: whether it is mirrored, if the user has said so. */
+  mirrored: new Map(),
+  /** By source: whether it gets a history table. */
+  history: new Map(),
+  masks: [],
+  maskSecret: "",
+  numeric: "",
+  iceberg: false,
+  unlimitedWal: false,
+  replaceTables: false,
+});
 
-  function selectAll() {
-    for (const row of rows) row.mirror.checked = all.checked;
-  }
+const isMirrored = (choices, table) => choices.mirrored.get(table.source) ?? table.in_default_schema;
+const hasHistory = (choices, table) => isMirrored(choices, table) && table.keys.length > 0 && choices.history.get(table.source);
+const needsSecret = ({ masks }) => masks.some(({ mask }) => mask === "hash");
 
-  function reconcile() {
-    all.checked = rows.every((row) => row.mirror.checked);
-    for (const row of rows) row.history.disabled = !row.mirror.checked || row.keys.length === 0;
-  }
-
-  function show(tables) {
-    const withHistory = new Set(names((row) => row.history.checked));
-    rows = tables.map((table) => ({
-      ...table,
-      mirror: checkbox({ checked: table.table !== null, "aria-label": `Mirror ${table.source}` }),
-      history: checkbox({ checked: withHistory.has(table.source), "aria-label": `History of ${table.source}` }),
-    }));
-    const columns = [
-      [all, (row) => row.mirror, "narrow"],
-      ["Source", (row) => row.source],
-      ["Target", (row) => [row.table, row.exists && [" ", badge("exists")]]],
-      ["Key", (row) => (row.keys.length ? code(row.keys.join(", ")) : muted("none"))],
-      ["Rows (estimate)", (row) => count(row.rows || null), "number"],
-      ["History table", (row) => row.history, "number"],
-    ];
-    fill(list, grid(columns, rows));
-    reconcile();
-  }
-
-  function fields() {
-    const isCovered = (row) => future.checked && row.in_default_schema;
-    return {
-      whole_schema: future.checked,
-      tables: names((row) => row.mirror.checked && !isCovered(row)),
-      exclude: names((row) => !row.mirror.checked && isCovered(row)),
-      history: names((row) => row.history.checked && !row.history.disabled),
-    };
-  }
-
-  return { element, show, selected, columnsOf, fields };
-}
-
-/** Masked columns of the chosen tables. They are picked from a list, because a misspelled name would mask nothing. */
-export function maskChoice({ selected, columnsOf }) {
-  const rows = new Set();
-  const list = html("div", { input: changed });
-  const secret = referenceInput("env:MASK_SECRET");
-  const help = "Holds the key of the hashes, at least 16 bytes, on every node";
-  const secretField = html("div", { class: "body fields", hidden: true }, field("Mask secret", secret, help));
-  const addButton = html("button", { class: "action", type: "button", click: add }, "Mask a column");
-  const element = card("Masks", addButton, list, secretField);
-  secret.disabled = true;
-
-  function changed() {
-    secret.disabled = ![...rows].some((row) => row.mask.value === "hash");
-    secretField.hidden = secret.disabled;
-    element.dispatchEvent(new Event("input", { bubbles: true }));
-  }
-
-  function add() {
-    const tables = selected().map((source) => option(source));
-    const row = {
-      source: html("select", { required: true, "aria-label": "Masked table", input: listColumns }, tables),
-      column: html("select", { required: true, "aria-label": "Masked column" }),
-      mask: html("select", { "aria-label": "Mask" }, option("hash", "Store a hash"), option("null", "Store NULL")),
-    };
-    const removeButton = html("button", { class: "action", type: "button", click: remove }, "Remove");
-    const line = html("div", { class: "body inline-fields" }, Object.values(row), removeButton);
-
-    function listColumns() {
-      const columns = columnsOf(row.source.value).map((name) => option(name));
-      fill(row.column, option("", "Choose a column"), columns);
-    }
-
-    function remove() {
-      rows.delete(row);
-      line.remove();
-      changed();
-    }
-
-    listColumns();
-    rows.add(row);
-    list.append(line);
-    changed();
-  }
-
-  function fields() {
+export function requestOf(choices, tables) {
+  const text = (name) => choices[name].trim() || null;
+  const sources = (condition) => tables.filter(condition).map((table) => table.source);
+  const isCovered = (table) => choices.future && table.in_default_schema;
+  return {
+    url: text("url"),
+    name: text("name"),
+    publication: text("publication"),
+    whole_schema: choices.future,
+    tables: sources((table) => isMirrored(choices, table) && !isCovered(table)),
+    exclude: sources((table) => !isMirrored(choices, table) && isCovered(table)),
+    history: sources((table) => hasHistory(choices, table)),
     // A mask's entry would select its table again.
-    const masks = [...rows]
-      .filter((row) => selected().includes(row.source.value))
-      .map((row) => ({ source: row.source.value, column: row.column.value, mask: row.mask.value }));
-    return { masks, mask_secret: secret.disabled ? null : secret.value.trim() };
-  }
-
-  return { element, fields };
+    masks: choices.masks.filter(({ source }) => choices.mirrored.get(source) !== false),
+    mask_secret: needsSecret(choices) ? text("maskSecret") : null,
+    numeric: text("numeric"),
+    iceberg: choices.iceberg,
+    unlimited_wal: choices.unlimitedWal,
+    replace_tables: choices.replaceTables,
+  };
 }
 
-export function settingChoice(isPostgres) {
+/** The tables of the database, each with a choice of mirroring it and of keeping its history. */
+export function tableCard(choices, tables) {
+  const box = (label, choice, rows, checked, disabled = false) => {
+    const input = ({ target }) => {
+      for (const { source } of rows) choice.set(source, target.checked);
+      redraw();
+    };
+    return checkbox({ "aria-label": label, checked: Boolean(checked), disabled, input });
+  };
+  const all = box("Select all", choices.mirrored, tables, tables.every((row) => isMirrored(choices, row)));
+  const mirror = (row) => box(`Mirror ${row.source}`, choices.mirrored, [row], isMirrored(choices, row));
+  const lacksHistory = (row) => !isMirrored(choices, row) || row.keys.length === 0;
+  const history = (row) => box(`History of ${row.source}`, choices.history, [row], hasHistory(choices, row), lacksHistory(row));
+  const columns = [
+    [all, mirror, "narrow"],
+    ["Source", (row) => row.source, "name"],
+    ["Target", (row) => [row.table, row.exists && [" ", badge("exists")]], "name"],
+    ["Key", (row) => (row.keys.length ? code(row.keys.join(", ")) : muted("none"))],
+    ["Rows (estimate)", (row) => count(row.rows || null), "number"],
+    ["History table", history, "number"],
+  ];
+  const future = html("label", {}, checkbox(bound(choices, "future")), " Also mirror future tables of the default schema");
+  return card("Tables", future, html("div", { class: "result" }, grid(columns, tables, { keyOf: (row) => row.source })));
+}
+
+/** Masked columns. They are picked from a list, because a misspelled name would mask nothing. */
+export function maskCard(choices, tables) {
+  const selected = tables.filter((table) => isMirrored(choices, table));
+  const button = (label, edit) => {
+    const click = () => {
+      choices.masks = edit(choices.masks);
+      redraw();
+    };
+    return html("button", { class: "action", type: "button", click }, label);
+  };
+
+  // A choice that the database lacks leaves its list empty, which the browser does not accept.
+  function line(row) {
+    const select = (label, name, options) => html("select", { required: true, "aria-label": label, ...bound(row, name) }, options);
+    const own = tables.find((table) => table.source === row.source);
+    const sources = tables.filter((table) => table === own || selected.includes(table)).map((table) => option(table.source));
+    return html(
+      "div",
+      { key: row, class: "body inline-fields" },
+      select("Masked table", "source", sources),
+      select("Masked column", "column", [option("", "Choose a column"), own?.value_columns.map((name) => option(name))]),
+      select("Mask", "mask", [option("hash", "Store a hash"), option("null", "Store NULL")]),
+      button("Remove", (masks) => masks.filter((other) => other !== row)),
+    );
+  }
+
+  const add = button("Mask a column", (masks) => [...masks, { source: selected[0]?.source ?? "", column: "", mask: "hash" }]);
+  const secret = referenceInput({ placeholder: "env:MASK_SECRET", ...bound(choices, "maskSecret") });
+  const help = "Holds the key of the hashes, at least 16 bytes, on every node";
+  const secretField = needsSecret(choices) && html("div", { class: "body fields" }, field("Mask secret", secret, help));
+  return card("Masks", add, choices.masks.map(line), secretField);
+}
+
+export function settingCard(choices, isPostgres) {
   const decimals = ["decimal(38,10)", "decimal(38,18)", "decimal(38,2)"].map((type) => option(type));
-  const numeric = html("select", {}, option("", "automatic"), option("string"), decimals);
-  const [iceberg, unlimitedWal, replaceTables] = [checkbox(), checkbox(), checkbox()];
-  const choice = (box, label, help) => html("div", {}, html("label", { class: "choice" }, box, ` ${label}`), muted(help));
+  const numeric = html("select", bound(choices, "numeric"), option("", "automatic"), option("string"), decimals);
+  const choice = (name, label, help) =>
+    html("div", {}, html("label", { class: "choice" }, checkbox(bound(choices, name)), ` ${label}`), muted(help));
   const numericHelp = "By default each column gets a decimal that holds its values exactly. A chosen decimal rounds them.";
   const controls = html(
     "div",
     { class: "body fields" },
     isPostgres && field("Numeric without a precision", numeric, numericHelp),
-    choice(iceberg, "Iceberg metadata", "Lets Iceberg engines read the same files"),
-    isPostgres && choice(unlimitedWal, "Unlimited WAL", "Starts even if a stopped mirror could fill the database's disk"),
-    choice(replaceTables, "Replace tables", "Replaces the rows of target tables that came from another database"),
+    choice("iceberg", "Iceberg metadata", "Lets Iceberg engines read the same files"),
+    isPostgres && choice("unlimitedWal", "Unlimited WAL", "Starts even if a stopped mirror could fill the database's disk"),
+    choice("replaceTables", "Replace tables", "Replaces the rows of target tables that came from another database"),
   );
-  const fields = () => ({
-    numeric: numeric.value || null,
-    iceberg: iceberg.checked,
-    unlimited_wal: unlimitedWal.checked,
-    replace_tables: replaceTables.checked,
-  });
-  return { element: card("Options", null, controls), fields };
+  return card("Options", null, controls);
 }

@@ -1,8 +1,8 @@
 // The stored state of a mirror's source tables.
 
-import { badge, card, copyable, empty, fill, grid, html, muted } from "./elements.js";
+import { badge, bound, card, copyable, empty, grid, html, muted } from "./elements.js";
 import { ago, bytes, count, duration, plural, timestamp } from "./format.js";
-import { showAddTable, sourceButtons } from "./mirror-actions.js";
+import { addTableControl, sourceButtons } from "./mirror-actions.js";
 import { tableLink } from "./problems.js";
 
 const ORDER = ["failed", "stale", "not_followed", "copying", "comparing", "retired", "following", "excluded"];
@@ -17,7 +17,7 @@ export const isCopying = (table) => table.copied_rows != null;
 
 /** During a copy, the lag in events is the database's estimate of the remaining rows. */
 export function copyProgress({ copied_rows: done, lag_events: left }) {
-  const bar = html("progress", left > 0 && done > 0 ? { value: done, max: done + left } : {});
+  const bar = html("progress", left > 0 && done > 0 ? { key: "known", max: done + left, value: done } : {});
   return [bar, left > 0 ? `${count(done)} of about ${plural(done + left, "row")}` : plural(done, "row")];
 }
 
@@ -72,14 +72,15 @@ function sourceGrid(pipeline, rows, { session, now }) {
   const isWaiting = ({ state }) => ACTIVE.includes(state) && isInterrupted(pipeline);
   const hasLag = ({ state }) => ACTIVE.includes(state) || state === "failed";
   const columns = [
-    ["Source", (row) => row.source],
-    ["Table", (row) => tableLink({ name: row.table, has_page: row.has_page })],
+    ["Source", (row) => row.source, "name"],
+    ["Table", (row) => tableLink({ name: row.table, has_page: row.has_page }), "name"],
     ["State", (row) => stateBadge(isWaiting(row) ? pipeline.state : stateOf(row))],
     ["Lag", (row) => duration(hasLag(row) ? row.target.lag_seconds : null), "number"],
     ["Last equal", (row) => lastEqual(row, now)],
     ["", (row) => sourceButtons(pipeline, row, session)],
   ];
-  return rows.length ? grid(columns, rows, (row) => explanation(row, now)) : empty("No table matches the filter.");
+  const options = { keyOf: (row) => `${row.table} ${row.source}`, detail: (row) => explanation(row, now) };
+  return rows.length ? grid(columns, rows, options) : empty("No table matches the filter.");
 }
 
 /** Each source table with the status of its target. Those that need attention come first. */
@@ -91,31 +92,18 @@ function rowsOf(pipeline, sources) {
     .sort((a, b) => ORDER.indexOf(stateOf(a)) - ORDER.indexOf(stateOf(b)));
 }
 
-/** The card of source tables, and the function that updates it. It is hidden while there are none. */
+/** Returns the function that draws the card of source tables. */
 export function sourceCard() {
-  let latest = null;
-  const filter = html("input", { type: "search", placeholder: "Name or state", "aria-label": "Filter tables", input: draw });
-  const list = html("div");
-  const footer = html("footer");
-  const element = card("Source tables", filter, list, footer);
-  element.hidden = true;
+  const search = { text: "" };
+  const addTable = addTableControl();
 
-  function draw() {
-    const { pipeline, rows, context } = latest;
+  return (pipeline, sources, context) => {
+    const filter = html("input", { type: "search", placeholder: "Name or state", "aria-label": "Filter tables", ...bound(search, "text") });
     const text = (row) => `${row.source} ${row.table} ${stateName(stateOf(row))}`.toLowerCase();
-    const matching = rows.filter((row) => text(row).includes(filter.value.toLowerCase()));
+    const matching = rowsOf(pipeline, sources).filter((row) => text(row).includes(search.text.toLowerCase()));
     const more = matching.length - ROWS_MAX;
     const rest = more > 0 && empty(`Not shown: ${plural(more, "further table")}. Use the filter to find one.`);
-    fill(list, sourceGrid(pipeline, matching.slice(0, ROWS_MAX), context), rest);
-  }
-
-  function update(pipeline, sources, context) {
-    if (!latest && context.session.is_admin) showAddTable(footer, pipeline);
-    latest = { pipeline, rows: rowsOf(pipeline, sources), context };
-    element.hidden = sources.length === 0;
-    footer.hidden = !context.session.is_admin;
-    draw();
-  }
-
-  return { element, update };
+    const footer = context.session.is_admin && html("footer", {}, addTable(pipeline));
+    return card("Source tables", filter, sourceGrid(pipeline, matching.slice(0, ROWS_MAX), context), rest, footer);
+  };
 }

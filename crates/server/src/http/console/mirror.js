@@ -3,136 +3,130 @@
 import { post } from "./api.js";
 import {
   badge,
+  bound,
   card,
   code,
   copyable,
   empty,
   failure,
   field,
-  fill,
+  grid,
   heading,
   href,
   html,
   muted,
+  redraw,
   referenceInput,
   textInput,
 } from "./elements.js";
 import { plural } from "./format.js";
-import { maskChoice, settingChoice, tableChoice } from "./mirror-options.js";
+import { defaultChoices, maskCard, requestOf, settingCard, tableCard } from "./mirror-options.js";
 
 const FIXED_LIST =
   "A publication for a whole schema cannot leave a table out. With a fixed list, each future table is shown as not " +
   "followed, with the SQL that adds it.";
 
-function preflightCard({ obstacle, is_postgres }, { exclude }) {
+/** What the mirror would do other than create a table, and except for the tables that the user has left out. */
+function planNotes({ plan, tables }) {
+  const targets = new Set(tables.map(({ table }) => table));
+  return plan.filter(({ table, action }) => action !== "create" && targets.has(table));
+}
+
+function preflightCard(result, { exclude }) {
+  const { obstacle, is_postgres } = result;
   const fix = obstacle?.sql && [
     html("p", {}, "Run this in the database as an administrator, then check again:"),
     copyable(obstacle.sql),
-    is_postgres && exclude?.length > 0 && html("p", { class: "muted" }, FIXED_LIST),
+    is_postgres && exclude.length > 0 && html("p", { class: "muted" }, FIXED_LIST),
   ];
-  const result = obstacle ? [failure(obstacle), fix] : "The database's settings and grants allow this mirror.";
-  return card(["Preflight", badge(obstacle ? "not ready" : "ready")], null, html("div", { class: "body" }, result));
+  const notes = planNotes(result);
+  const columns = [
+    ["Table", (step) => step.table, "name"],
+    ["Action", (step) => badge(step.action)],
+    ["Reason", (step) => step.reason, "prose"],
+  ];
+  const isPartial = notes.some(({ action }) => ["skip", "fail"].includes(action));
+  const verdict = isPartial ? "The mirror can start, but without some tables." : "The database's settings and grants allow this mirror.";
+  const body = html("div", { class: "body" }, obstacle ? [failure(obstacle), fix] : verdict);
+  const condition = obstacle ? "not ready" : isPartial ? "incomplete" : "ready";
+  return card(["Preflight", badge(condition)], null, body, notes.length > 0 && grid(columns, notes));
 }
 
-function mirrorForm() {
-  // The choices exist once the database has listed its tables.
-  let tables = null;
-  let choices = [];
-  const url = referenceInput("env:DATABASE_URL");
-  const name = textInput({ placeholder: "The database's name" });
-  const publication = textInput({ placeholder: "Optional" });
-  const choiceCards = html("div");
-  const preflight = html("div", { "aria-live": "polite" });
-  const file = html("div");
-  const status = muted();
-  const startButton = html("button", { class: "primary", type: "button", disabled: true, click: start }, "Start mirror");
-  const fields = html(
-    "div",
-    { class: "body fields" },
-    field("Secret reference", url, code("env:NAME"), " or ", code("file:PATH"), " that holds the database URL on every node"),
-    field("Name", name, "Names the pipeline and the namespace of its tables"),
-    field("Publication", publication, "PostgreSQL only: one that an administrator made"),
-  );
-  const actions = html("div", { class: "actions" }, status, html("button", { class: "action" }, "Check"), startButton);
-  const controls = html("fieldset", {}, card("Connection", null, fields), choiceCards, preflight, file, actions);
-  const form = html("form", { submit: check, input: outdate }, controls);
-  url.addEventListener("input", () => {
-    tables = null;
-    choices = [];
-    for (const part of [preflight, choiceCards]) fill(part);
-  });
+function outcomeText({ obstacle, plan }) {
+  const copied = new Set(plan.filter(({ action }) => ["create", "copy"].includes(action)).map(({ table }) => table));
+  return obstacle ? "The preflight failed." : `${plural(copied.size, "table")} will be copied.`;
+}
 
-  /** The SQL of an earlier choice would grant access to other tables, so it can no longer be copied. */
-  function outdate() {
-    startButton.disabled = true;
-    preflight.className = "outdated";
-    preflight.inert = true;
-    fill(file);
-    fill(status, "Check the database before starting.");
-  }
+export function mirrorPage() {
+  const choices = defaultChoices();
+  /** The last check that listed tables. A failed connection lists none. */
+  let listing = { tables: [] };
+  /** The last request as JSON, with its result or its error. */
+  let answer = {};
+  let activity = null;
+  const request = () => requestOf(choices, listing.tables);
 
-  function request() {
-    const text = (control) => control.value.trim() || null;
-    const connection = { url: text(url), name: text(name), publication: text(publication) };
-    return Object.assign(connection, ...choices.map((choice) => choice.fields()));
-  }
-
-  /** Returns the response, or shows the error. */
-  async function send(path, activity) {
-    controls.disabled = true;
-    fill(status, activity);
-    try {
-      return await post(path, request());
-    } catch (error) {
-      outdate();
-      fill(preflight, failure(error));
-      return null;
-    } finally {
-      controls.disabled = false;
-      preflight.className = "";
-      preflight.inert = false;
-    }
-  }
-
-  function showChoices(result) {
-    if (!tables) {
-      tables = tableChoice();
-      choices = [tables, maskChoice(tables), settingChoice(result.is_postgres)];
-      fill(choiceCards, ...choices.map((choice) => choice.element));
-    }
-    tables.show(result.tables);
+  async function send(path, label) {
+    const body = JSON.stringify(request());
+    activity = label;
+    redraw();
+    const outcome = await post(path, JSON.parse(body)).then((result) => ({ result }), (error) => ({ error }));
+    activity = null;
+    return { body, ...outcome };
   }
 
   async function check(event) {
     event.preventDefault();
-    const result = await send("mirror/check", "Checking…");
-    if (!result) return;
-    const selected = result.tables.filter(({ table }) => table !== null).length;
-    name.value = result.name;
-    // A failed connection lists no tables, and must not discard the choices.
-    if (result.tables.length > 0) showChoices(result);
-    fill(preflight, preflightCard(result, request()));
-    const text = html("details", { class: "card" }, html("summary", {}, "Pipeline file"), html("pre", {}, result.file));
-    fill(file, !result.obstacle && text);
-    fill(status, result.obstacle ? "The preflight failed." : `${plural(selected, "table")} will be copied.`);
-    startButton.disabled = result.obstacle !== null;
+    if (activity) return;
+    answer = await send("mirror/check", "Checking…");
+    if (answer.result?.tables.length > 0) listing = { ...answer.result, url: JSON.parse(answer.body).url };
+    redraw();
   }
 
-  async function start() {
+  async function start({ target: { form } }) {
+    if (!form.reportValidity()) return;
     const started = await send("mirror/start", "Starting…");
-    if (started && form.isConnected) location.hash = href("pipelines", started.name);
+    if (started.error) answer = started;
+    else if (form.isConnected) location.hash = href("pipelines", started.result.name);
+    redraw();
   }
 
-  outdate();
-  return form;
-}
+  function connectionCard() {
+    const url = referenceInput({ placeholder: "env:DATABASE_URL", ...bound(choices, "url") });
+    const knownName = listing.url === choices.url.trim() && !JSON.parse(answer.body).name && listing.name;
+    const name = textInput({ placeholder: knownName || "The database's name", ...bound(choices, "name") });
+    const publication = textInput({ placeholder: "Optional", ...bound(choices, "publication") });
+    const fields = [
+      field("Secret reference", url, code("env:NAME"), " or ", code("file:PATH"), " that holds the database URL on every node"),
+      field("Name", name, "Names the pipeline and the namespace of its tables"),
+      field("Publication", publication, "PostgreSQL only: one that an administrator made"),
+    ];
+    return card("Connection", null, html("div", { class: "body fields" }, fields));
+  }
 
-export const mirrorPage = (page) => (context) => {
-  // Drawn once, so that a refresh keeps the input.
-  if (page.hasChildNodes()) return;
-  fill(
-    page,
+  function form() {
+    const { tables, is_postgres } = listing;
+    const { result, error, body } = answer;
+    // The SQL of an earlier choice would grant access to other tables, so it can no longer be copied.
+    const isCurrent = body === JSON.stringify(request());
+    const preflight = error ? failure(error) : result && preflightCard(result, JSON.parse(body));
+    const isReady = isCurrent && result?.obstacle === null;
+    const status = activity ?? (isCurrent && result ? outcomeText(result) : "Check the database before starting.");
+    const startButton = html("button", { class: "primary", type: "button", disabled: !isReady || activity !== null, click: start }, "Start mirror");
+    return html(
+      "form",
+      { submit: check },
+      connectionCard(),
+      tables.length > 0 && [tableCard(choices, tables), maskCard(choices, tables), settingCard(choices, is_postgres)],
+      html("div", { "aria-live": "polite", class: !isCurrent && "outdated", inert: !isCurrent }, preflight),
+      isReady && html("details", { class: "card" }, html("summary", {}, "Pipeline file"), html("pre", {}, result.file)),
+      html("div", { class: "actions" }, muted(status), html("button", { class: "action", "aria-disabled": activity !== null }, "Check"), startButton),
+    );
+  }
+
+  const view = (_, { session }) => [
     heading("New mirror", "Copy the tables of a PostgreSQL or MySQL database, and keep them in sync"),
-    context.session.is_admin ? mirrorForm() : empty("Setting up a mirror requires the role admin."),
-  );
-};
+    session.is_admin ? form() : empty("Setting up a mirror requires the role admin."),
+  ];
+  return { view };
+}

@@ -3,7 +3,7 @@
 import { get } from "./api.js";
 import { lagCharts } from "./charts.js";
 import { nodeName } from "./cluster.js";
-import { badge, card, code, empty, fill, grid, heading, href, html, link, stats, storageStats } from "./elements.js";
+import { badge, card, code, empty, grid, heading, href, html, keyed, link, stats, storageStats } from "./elements.js";
 import { count, duration, plural, timestamp } from "./format.js";
 import { mirrorButtons } from "./mirror-actions.js";
 import { copyProgress, isCopying, mirrorStats, sourceCard, stateBadge } from "./mirror-status.js";
@@ -29,34 +29,29 @@ function targetGrid(pipeline) {
   const pending = ["Pending (offsets, files or versions)", (table) => count(table.pending), "number"];
   const copy = ["Copy", (table) => isCopying(table) && copyProgress(table)];
   const columns = [
-    ["Table", tableLink],
+    ["Table", tableLink, "name"],
     ["State", (table) => stateBadge(table.state === "active" ? (table.source_state ?? "active") : table.state)],
     pipeline.tables.some(isCopying) ? copy : pending,
     ["Lag (events)", (table) => count(table.lag_events), "number"],
     ["Lag (time)", (table) => duration(table.lag_seconds), "number"],
   ];
   const tables = targetsOf(pipeline).sort((a, b) => rank(a.state) - rank(b.state));
-  return tables.length ? grid(columns, tables) : empty("No table has received events yet.");
+  return tables.length ? grid(columns, tables, { keyOf: (table) => table.name }) : empty("No table has received events yet.");
 }
 
-export const pipelinesPage = (page) => async (context) => {
-  const pipelines = await get("pipelines");
+function pipelineList(pipelines, context) {
   const tables = pipelines.flatMap((pipeline) => pipeline.tables);
   const none = empty("No pipelines yet. Create one with ", code("tidegate pipeline create"), ".");
   const create = context.session.is_admin && html("a", { class: "action", href: href("mirror") }, "New mirror");
   const cards = pipelines
     .map((pipeline) => [pipeline, problemsOf(pipeline)])
     .sort(([, [a]], [, [b]]) => rank(a?.state) - rank(b?.state))
-    .map(([pipeline, problems]) =>
-      card(
-        [link(pipeline.name, "pipelines", pipeline.name), badge(pipeline.state)],
-        [origin(pipeline), pipeline.not_followed > 0 && ` · ${plural(pipeline.not_followed, "table")} not followed`],
-        problemList(problems, context),
-        targetGrid(pipeline),
-      ),
-    );
-  fill(
-    page,
+    .map(([pipeline, problems]) => {
+      const title = [link(pipeline.name, "pipelines", pipeline.name), badge(pipeline.state)];
+      const note = [origin(pipeline), pipeline.not_followed > 0 && ` · ${plural(pipeline.not_followed, "table")} not followed`];
+      return keyed(pipeline.name, card(title, note, problemList(problems, context), targetGrid(pipeline)));
+    });
+  return [
     heading(["Pipelines", create], "Continuous ingestion, with the state and lag of each table"),
     stats({
       Pipelines: count(pipelines.length),
@@ -65,8 +60,13 @@ export const pipelinesPage = (page) => async (context) => {
       Errors: count([...pipelines, ...tables].filter(({ error }) => error).length),
     }),
     cards.length ? cards : html("div", { class: "card" }, none),
-  );
-  return pipelines.flatMap(problemsOf);
+  ];
+}
+
+export const pipelinesPage = {
+  load: () => get("pipelines"),
+  view: pipelineList,
+  problems: (pipelines) => pipelines.flatMap(problemsOf),
 };
 
 /** The partitions that lag. Only Kafka sources have partitions. */
@@ -85,52 +85,43 @@ export function partitionCard({ rows, count: total }) {
   return total > 0 && card("Lag by partition", note, behind.length > 0 && grid(columns, behind));
 }
 
-/** Collapses a long text to its beginning. `expanded` has the keys of the texts that stay open across refreshes. */
-function collapsible(text, key, expanded) {
+/** Collapses a long text to its beginning. */
+function collapsible(text) {
   const preview = text.split("\n", 1)[0].slice(0, EVENT_CHARS_MAX);
   if (preview === text) return text;
-  const toggle = ({ target }) => (target.open ? expanded.add(key) : expanded.delete(key));
-  const content = [html("summary", {}, `${preview} …`), html("pre", { class: "block" }, text)];
-  return html("details", { open: expanded.has(key), toggle }, content);
+  return html("details", {}, html("summary", {}, `${preview} …`), html("pre", { class: "block" }, text));
 }
 
-function eventCard(events, expanded) {
-  const details = ({ time_ms, table, code, message, hint }) => [
+function eventCard(events) {
+  const withAddresses = (message) => message.replace(/(?<=node )\d+/g, nodeName);
+  const details = ({ kind, code, message, hint }) => [
     code && html("strong", {}, `${code}: `),
-    collapsible(message, `${time_ms} ${table} message`, expanded),
-    hint && html("div", { class: "muted" }, collapsible(`Hint: ${hint}`, `${time_ms} ${table} hint`, expanded)),
+    collapsible(kind === "owner" ? withAddresses(message) : message),
+    hint && html("div", { class: "muted" }, collapsible(`Hint: ${hint}`)),
   ];
   const columns = [
     ["Time (UTC)", (event) => timestamp(event.time_ms)],
     ["Event", (event) => badge(event.kind)],
-    ["Table", (event) => event.table],
+    ["Table", (event) => event.table, "name"],
     ["Details", details, "prose"],
     ["By", (event) => event.by],
   ];
-  const rows = events.length ? grid(columns, events.toReversed()) : empty("No events yet.");
+  const keyOf = ({ time_ms, table, message }) => `${time_ms} ${table} ${message}`;
+  const rows = events.length ? grid(columns, events.toReversed(), { keyOf }) : empty("No events yet.");
   return card("Events", `${plural(events.length, "event")}, latest first`, rows);
 }
 
-export function pipelinePage(page, name) {
-  // The file and the source tables are drawn apart from the rest, so that a refresh keeps their state.
-  const overview = html("div");
+export function pipelinePage(name) {
   const sourceTables = sourceCard();
-  const rest = html("div");
-  const expandedEvents = new Set();
-  const file = html("pre");
-  const details = html("details", { class: "card", hidden: true }, html("summary", {}, "Pipeline file"), file);
-  fill(page, overview, sourceTables.element, rest, details);
 
-  return async (context) => {
-    const { pipeline, sources, lag, partitions, events, definition, storage, now_ms } = await get("pipeline", { pipeline: name });
+  function view({ pipeline, sources, lag, partitions, events, definition, storage, now_ms }, context) {
     const problems = problemsOf(pipeline);
     // A migration can leave dozens of warnings, which would push a mirror's tables out of view.
     const isBelow = (problem) => sources !== null && problem.state === "warned";
     const urgent = problems.filter((problem) => !isBelow(problem));
     const pause = !["paused", "stopped"].includes(pipeline.state) && !pipeline.is_foreground && pauseButton(name, false, context.session);
     const buttons = html("span", { class: "buttons" }, pause, sources && mirrorButtons(pipeline, context.session));
-    fill(
-      overview,
+    return [
       heading([name, badge(pipeline.state), buttons], origin(pipeline)),
       problemList(urgent, context),
       stats({
@@ -139,12 +130,15 @@ export function pipelinePage(page, name) {
         ...storageStats(storage),
       }),
       lagCharts(lag, now_ms, pipeline.tables.length > 1 ? "furthest measured table" : `pipeline ${name}`),
-      !sources?.length && card("Tables", `largest lag ${largestLag(pipeline.tables)}`, targetGrid(pipeline)),
-    );
-    sourceTables.update(pipeline, sources ?? [], context);
-    fill(rest, problemList(problems.filter(isBelow), context), partitionCard(partitions), eventCard(events, expandedEvents));
-    details.hidden = false;
-    fill(file, definition);
-    return problems;
-  };
+      sources?.length
+        ? sourceTables(pipeline, sources, context)
+        : card("Tables", `largest lag ${largestLag(pipeline.tables)}`, targetGrid(pipeline)),
+      problemList(problems.filter(isBelow), context),
+      partitionCard(partitions),
+      eventCard(events),
+      html("details", { class: "card" }, html("summary", {}, "Pipeline file"), html("pre", {}, definition)),
+    ];
+  }
+
+  return { load: () => get("pipeline", { pipeline: name }), view, problems: ({ pipeline }) => problemsOf(pipeline) };
 }

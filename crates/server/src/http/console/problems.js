@@ -1,8 +1,9 @@
 // Problems of tables and pipelines, with the actions that an operator can take on them.
 
 import { post } from "./api.js";
-import { badge, failure, fill, html, link, muted, toneOf } from "./elements.js";
+import { badge, html, link, muted, toneOf } from "./elements.js";
 import { ago, count, plural, timestamp } from "./format.js";
+import { action, taskButton } from "./tasks.js";
 
 const words = (text) => text.split(/\s+/);
 
@@ -19,38 +20,6 @@ const BRIEF_MAX = 3;
 
 export const rank = (state) => (ORDER.includes(state) ? ORDER.indexOf(state) : ORDER.length);
 const harm = ({ code }) => HARMFUL.includes(code) - NOTICES.includes(code);
-
-/** A button that runs `work`, shows its error or the message that it returns, and then reloads the page's data. */
-export function taskButton(label, work) {
-  const notice = document.querySelector("#notice");
-  const show = (content) => fill(notice, content, html("button", { class: "action", click: () => fill(notice) }, "Close"));
-  async function click() {
-    button.disabled = true;
-    fill(notice);
-    try {
-      const message = await work();
-      if (message) show(html("div", { class: "card confirmation", role: "status" }, message));
-    } catch (error) {
-      show(failure(error));
-    }
-    button.disabled = false;
-    dispatchEvent(new Event("changed"));
-  }
-  const button = html("button", { class: "action", click }, label);
-  return button;
-}
-
-/**
- * A button that posts a change. The user must confirm `question`, `check` throws if the response shows that the change
- * had no effect, and `done` is shown otherwise.
- */
-export function action(label, path, parameters, body = {}, { question, check, done } = {}) {
-  return taskButton(label, async () => {
-    if (question && !confirm(question)) return null;
-    await post(path, body, parameters).then(check);
-    return done;
-  });
-}
 
 export function pauseButton(pipeline, isPaused, session) {
   const [label, path] = isPaused ? ["Resume", "pipeline/resume"] : ["Pause", "pipeline/pause"];
@@ -71,7 +40,7 @@ export function grouped(tables, ofPipelines = []) {
   const groups = new Map();
   function add(problem, table) {
     const key = JSON.stringify([problem.state, problem.pipeline, problem.code ?? problem.message]);
-    if (!groups.has(key)) groups.set(key, { ...problem, tables: [], cases: [] });
+    if (!groups.has(key)) groups.set(key, { ...problem, key, tables: [], cases: [] });
     const group = groups.get(key);
     if (table && group.tables.at(-1) !== table) group.tables.push(table);
     if (!problem.code) return;
@@ -101,8 +70,31 @@ function subject({ state, code, tables, pipeline }, session) {
   ];
 }
 
-function remedy({ state, code, pipeline, tables }, session) {
+export const RECOPY_EFFECT = "Rows that only the lake has are removed, so first copy those that you need to another table.";
+
+/** The button that runs the command which the hint of a stopped table or mirror names. */
+function continueButton({ message, hint, accepts, pipeline, tables }, session) {
+  const table = tables.length === 1 && tables[0].name;
+  if (accepts && table && session.can_operate) {
+    const effect = `From now on, ${accepts} is only a warning for this table, and its rows can differ from their source.`;
+    const done = pipeline ? `${table} continues with its next attempt.` : `Submit the batch for ${table} again.`;
+    const question = `Continue ${table} despite this?\n\n${message}\n\n${effect}`;
+    return action("Accept and continue", "table/acknowledge", { table }, { codes: [accepts] }, { question, done });
+  }
+
+  const offers = (options) => session.is_admin && hint?.includes(`\`tidegate pipeline recopy ${pipeline}${options}\``);
+  const recopy = (label, body, subject) => {
+    const question = `Read all rows of ${subject} from the database again? ${RECOPY_EFFECT}\n\nHint: ${hint}`;
+    return action(label, "pipeline/recopy", { pipeline }, body, { question });
+  };
+  if (table && offers(` --table ${table}`)) return recopy("Copy again", { table }, table);
+  return offers("") && recopy("Copy all again", {}, `every table of ${pipeline}`);
+}
+
+function remedy(problem, session) {
+  const { state, code, pipeline, tables } = problem;
   if (state === "paused") return pauseButton(pipeline, true, session);
+  if (state === "failing") return continueButton(problem, session);
   if (!code || !session.can_operate) return null;
   if (pipeline) return action("Acknowledge", "pipeline/acknowledge", { pipeline }, { codes: [code] });
   return taskButton("Acknowledge", async () => {
@@ -110,28 +102,22 @@ function remedy({ state, code, pipeline, tables }, session) {
   });
 }
 
-/** The message, with a link in place of the command that lists the rejects. */
+/** The message, with a link to the rejects for those who may read them. */
 function cause({ code, message, tables: [table] }) {
-  if (code !== "QUARANTINED_EVENTS" || !table || table.has_page === false) return message;
-  const text = message.replace(/; `tidegate rejects [^`]*` lists them/, "");
-  return [text, " · ", link("Show the rejects", "tables", table.name, "rejects")];
+  const hasRejects = code === "QUARANTINED_EVENTS" && table?.can_read;
+  return [message, hasRejects && [" · ", link("Show the rejects", "tables", table.name, "rejects")]];
 }
-
-/** The warnings whose further cases stay open across refreshes. */
-const expanded = new Set();
 
 /** A problem's first message, above its other ones, which are collapsed. */
 function causes(problem) {
-  const { code, cases, tables } = problem;
+  const { cases, tables } = problem;
   if (cases.length < 2) return html("p", {}, cause(problem));
   const [first, ...others] = cases.map((one) => html("p", {}, tables.length > 1 && `${one.tables[0].name}: `, cause(one)));
-  const toggle = ({ target }) => (target.open ? expanded.add(code) : expanded.delete(code));
-  const label = html("summary", {}, `${count(others.length)} more with this cause`);
-  return [first, html("details", { open: expanded.has(code), toggle }, label, others)];
+  return [first, html("details", {}, html("summary", {}, `${count(others.length)} more with this cause`), others)];
 }
 
-/** One line about all tables and pipelines. Its button scrolls to `details`. */
-export function healthLine(groups, details) {
+/** One line about all tables and pipelines. Its button moves to the element with the id `problems`. */
+export function healthLine(groups) {
   const subjects = new Map();
   for (const { state, tables, pipeline } of groups.filter(({ code }) => !code)) {
     const names = tables.length ? tables.map(({ name }) => name) : [`pipeline ${pipeline}`];
@@ -142,7 +128,8 @@ export function healthLine(groups, details) {
   const isWarned = warnings.some((warning) => harm(warning) >= 0);
   if (!parts.length && !isWarned) parts.push([badge("healthy"), "Nothing is failing or overdue"]);
   if (warnings.length) parts.push([badge(isWarned ? "warned" : "notice"), plural(warnings.length, "cause")]);
-  const show = groups.length > 0 && html("button", { class: "action", click: () => details.scrollIntoView() }, "Details");
+  const click = () => document.querySelector("#problems").focus();
+  const show = groups.length > 0 && html("button", { class: "action", click }, "Details");
   return html("div", { class: "card subject health", "aria-label": "Health" }, parts.map((part) => html("span", {}, part)), show);
 }
 
@@ -153,7 +140,7 @@ export function problemList(groups, { session, now }) {
     const since = since_ms !== null && muted(`since ${timestamp(since_ms)} UTC (${ago(since_ms, now)})`);
     return html(
       "div",
-      { class: `problem ${harm(problem) < 0 ? "muted" : toneOf(problem.state)}` },
+      { key: problem.key, class: `problem ${harm(problem) < 0 ? "muted" : toneOf(problem.state)}` },
       html("div", { class: "subject" }, subject(problem, session), since, remedy(problem, session)),
       causes(problem),
       hint && html("p", { class: "muted" }, `Hint: ${hint}`),
@@ -164,7 +151,7 @@ export function problemList(groups, { session, now }) {
 /** One line for each of the worst problems, for pages that are about something else. */
 export function problemSummary(groups, { session }) {
   const line = (problem) =>
-    html("li", {}, subject(problem, session), html("span", { class: "cause", title: problem.message }, cause(problem)));
+    html("li", { key: problem.key }, subject(problem, session), html("span", { class: "cause", title: problem.message }, cause(problem)));
   const rest = groups.length > BRIEF_MAX && html("li", {}, link(`Show all ${count(groups.length)} problems`, "tables"));
   const attributes = { class: "card summary", "aria-label": "Needs attention" };
   return groups.length > 0 && html("ul", attributes, groups.slice(0, BRIEF_MAX).map(line), rest);

@@ -1,43 +1,53 @@
 // The read-only SQL box.
 
 import { post } from "./api.js";
-import { card, empty, failure, fill, heading, html, muted, resultGrid, rowCount, warning } from "./elements.js";
+import { card, empty, failure, heading, html, muted, redraw, resultGrid, rowCount, warning } from "./elements.js";
 import { count } from "./format.js";
 
-let draft = "SHOW TABLES";
+/** The query is kept like the token, so it survives a reload but not the tab. */
+const DRAFT = "tidegate.query";
+const draft = () => sessionStorage.getItem(DRAFT) ?? "SHOW TABLES";
 
-export function sqlPage(page) {
-  const output = html("div", { "aria-live": "polite" });
-  const button = html("button", { class: "primary", click: run }, "Run");
-  const editor = html("textarea", {
-    "aria-label": "Query",
-    rows: 7,
-    spellcheck: "false",
-    input: () => (draft = editor.value),
-    keydown: (event) => event.key === "Enter" && (event.ctrlKey || event.metaKey) && button.click(),
+function resultCards(last, elapsed) {
+  const results = [...(last.earlier ?? []), last];
+  return results.map((result, index) => {
+    const title = results.length > 1 ? `Result ${index + 1}` : "Result";
+    const note = [rowCount(result), result === last && ` · ${count(Math.round(elapsed))} ms`];
+    return [result.warnings?.map(warning), card(title, note, resultGrid(result))];
   });
-  editor.value = draft;
+}
+
+export function sqlPage() {
+  let output = null;
+  let isRunning = false;
 
   async function run() {
-    button.disabled = true;
-    fill(output, empty("Running…"));
+    if (isRunning) return;
+    isRunning = true;
+    redraw();
     const began = performance.now();
-    try {
-      const result = await post("sql", { sql: editor.value });
-      const elapsed = count(Math.round(performance.now() - began));
-      fill(output, result.warnings?.map(warning), card("Result", `${rowCount(result)} · ${elapsed} ms`, resultGrid(result)));
-    } catch (error) {
-      fill(output, failure(error));
-    }
-    button.disabled = false;
+    output = await post("sql", { sql: draft() }).then((result) => resultCards(result, performance.now() - began), failure);
+    isRunning = false;
+    redraw();
   }
 
-  const actions = html("footer", {}, muted("Ctrl+Enter runs the query"), button);
-  fill(
-    page,
-    heading("SQL", "Read-only queries over the tables that you may read"),
-    html("div", { class: "card" }, editor, actions),
-    output,
-  );
-  editor.focus();
+  function view() {
+    const editor = html("textarea", {
+      "aria-label": "Query",
+      rows: 7,
+      spellcheck: false,
+      autofocus: true,
+      value: draft(),
+      input: ({ target }) => sessionStorage.setItem(DRAFT, target.value),
+      keydown: (event) => event.key === "Enter" && (event.ctrlKey || event.metaKey) && run(),
+    });
+    const button = html("button", { class: "primary", "aria-disabled": isRunning, click: run }, "Run");
+    return [
+      heading("SQL", "Read-only queries over the tables that you may read"),
+      html("div", { class: "card" }, editor, html("footer", {}, muted("Ctrl+Enter runs the query"), button)),
+      html("div", { "aria-live": "polite" }, isRunning ? empty("Running…") : output),
+    ];
+  }
+
+  return { view };
 }

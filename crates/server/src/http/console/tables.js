@@ -4,11 +4,12 @@ import { get } from "./api.js";
 import { activityCharts, eventRate, lagCharts, sparkline, throughput, timeRange } from "./charts.js";
 import {
   badge,
+  bound,
   card,
   code,
+  copyable,
   empty,
   failure,
-  fill,
   grid,
   heading,
   href,
@@ -20,7 +21,7 @@ import {
   stats,
   storageStats,
 } from "./elements.js";
-import { ago, bytes, compact, count, dataType, duration, isLogicalView, plural, shownName, timestamp } from "./format.js";
+import { ago, bytes, compact, count, duration, isLogicalView, plural, shownName, timestamp } from "./format.js";
 import { jobsTab } from "./jobs.js";
 import { lineageCard } from "./lineage.js";
 import { partitionCard } from "./pipelines.js";
@@ -64,14 +65,9 @@ function storageOf(tables) {
 }
 
 function tableGrid(tables, range, now, session) {
-  const rejects = (table) =>
-    total(
-      table.commits.filter((commit) => commit.time_ms >= range.start),
-      "quarantined",
-    );
   const ofRows = (content) => (table) => !isLogicalView(table.name) && content(table);
-  const rejectCount = (table) =>
-    rejects(table) ? link(count(rejects(table)), "tables", table.name, "rejects") : muted("0");
+  const rejectCount = ({ name, rejects, can_read }) =>
+    rejects > 0 && can_read ? link(count(rejects), "tables", name, "rejects") : muted(count(rejects));
   const columns = [
     ["Name", nameLink, "name"],
     ["State", (table) => html("span", { title: table.problems[0]?.message }, conditionBadge(table))],
@@ -87,57 +83,39 @@ function tableGrid(tables, range, now, session) {
   ];
   const hasSchemas = tables.some((table) => schemaOf(table) !== "default");
   const groupOf = (table) => hasSchemas && schemaOf(table);
-  return tables.length ? grid(columns, bySchema(tables), undefined, groupOf) : empty("No table matches the filter.");
+  const keyOf = (table) => table.name;
+  return tables.length ? grid(columns, bySchema(tables), { keyOf, groupOf }) : empty("No table matches the filter.");
 }
 
-export function tablesPage(page) {
-  let latest = null;
-  const health = html("div");
-  const totals = html("div");
-  const [problems, overview, list] = [html("div"), html("div"), html("div", {}, empty("Loading…"))];
-  const filter = html("input", {
-    type: "search",
-    placeholder: "Filter tables",
-    "aria-label": "Filter tables",
-    input: draw,
-  });
-  fill(
-    page,
-    heading("Tables", "State, lag and throughput of the tables in this lake"),
-    health,
-    totals,
-    card("All tables", filter, list),
-    problems,
-    overview,
-  );
+export function tablesPage() {
+  const search = { text: "" };
 
-  function draw() {
-    if (!latest) return;
-    const tables = latest.tables.filter((table) => table.name.toLowerCase().includes(filter.value.toLowerCase()));
-    const range = timeRange(tables, latest.now_ms);
-    const summary = stats({
-      Tables: count(tables.length),
-      Rows: count(total(tables, "rows")),
-      Size: bytes(total(tables, "bytes")),
-      ...storageStats(storageOf(tables)),
-      "Events per second": compact(eventRate(tables, latest.now_ms)),
-    });
-    fill(totals, summary);
-    fill(overview, activityCharts(tables, range, latest.lag));
-    const mirror = latest.session.is_admin && [", or ", link("mirror a database", "mirror")];
+  function view({ tables: all, now_ms, lag }, context) {
+    const { problems, session } = context;
+    const tables = all.filter((table) => table.name.toLowerCase().includes(search.text.toLowerCase()));
+    const range = timeRange(tables, now_ms);
+    const filter = html("input", { type: "search", placeholder: "Filter tables", "aria-label": "Filter tables", ...bound(search, "text") });
+    const mirror = session.is_admin && [", or ", link("mirror a database", "mirror")];
     const none = empty("No tables to show. Create one with ", code("tidegate table create"), mirror, ".");
-    fill(list, latest.tables.length ? tableGrid(tables, range, latest.now_ms, latest.session) : none);
+    const more = problems.length - PROBLEMS_MAX;
+    const rest = more > 0 && html("p", {}, `Not shown: ${plural(more, "further problem")}.`);
+    return [
+      heading("Tables", "State, lag and throughput of the tables in this lake"),
+      healthLine(problems),
+      stats({
+        Tables: count(tables.length),
+        Rows: count(total(tables, "rows")),
+        Size: bytes(total(tables, "bytes")),
+        ...storageStats(storageOf(tables)),
+        "Events per second": compact(eventRate(tables, now_ms)),
+      }),
+      card("All tables", filter, all.length ? tableGrid(tables, range, now_ms, session) : none),
+      html("div", { id: "problems", tabindex: -1 }, problemList(problems.slice(0, PROBLEMS_MAX), context), rest),
+      activityCharts(tables, range, lag),
+    ];
   }
 
-  return async (context) => {
-    const more = context.problems.length - PROBLEMS_MAX;
-    const rest = more > 0 && html("p", {}, `Not shown: ${plural(more, "further problem")}.`);
-    fill(health, healthLine(context.problems, problems));
-    fill(problems, problemList(context.problems.slice(0, PROBLEMS_MAX), context), rest);
-    latest = { ...(await get("tables")), session: context.session };
-    draw();
-    return context.problems;
-  };
+  return { load: () => get("tables"), view, problems: (_, context) => context.problems };
 }
 
 async function schemaTab({ columns, spec, spec_text }) {
@@ -145,10 +123,9 @@ async function schemaTab({ columns, spec, spec_text }) {
   const usesOf = (column) => Object.keys(uses).filter((use) => [uses[use]].flat().includes(column.name));
   const layout = [
     ["Column", (column) => column.name],
-    ["Type", (column) => code(dataType(column.type))],
-    // A NULL key is rejected, whatever the Delta schema allows.
-    ["Nullable", (column) => (column.nullable && !usesOf(column).includes("key") ? "yes" : "no")],
-    ["Used as", (column) => usesOf(column).map(badge)],
+    ["Type", (column) => code(column.type)],
+    ["Nullable", (column) => (column.nullable ? "yes" : "no")],
+    ["Used as", (column) => [usesOf(column).map(badge), column.generated && [badge("generated"), code(column.generated)]]],
   ];
   return [
     card("Schema", plural(columns.length, "column"), grid(layout, columns)),
@@ -180,7 +157,8 @@ async function historyTab({ table }, before) {
     ["Written", (line) => bytes(line.bytes_written), "number"],
   ];
   const oldest = versions.at(-1)?.version;
-  return card("History", oldest > 0 && link("Older", "tables", table.name, "history", oldest), grid(columns, versions));
+  const older = oldest > 0 && link("Older", "tables", table.name, "history", oldest);
+  return card("History", older, grid(columns, versions, { keyOf: (line) => line.version }));
 }
 
 async function changesTab({ table }, chosen) {
@@ -198,14 +176,18 @@ function rejectList({ columns, rows }) {
     const { reason, event, ...details } = Object.fromEntries(columns.map(({ name }, index) => [name, row[index]]));
     const detail = ([name, value]) => value !== null && html("div", {}, muted(name), " ", value);
     const subject = html("div", { class: "subject" }, badge(reason), Object.entries(details).map(detail));
-    return html("div", { class: "reject" }, subject, event !== null && html("pre", { class: "block" }, event));
+    return html("div", { key: row.join(), class: "reject" }, subject, event !== null && html("pre", { class: "block" }, event));
   });
 }
 
-async function rejectsTab({ table }) {
+async function rejectsTab({ table, rejects_retention_ms: retention }) {
   const result = await get("rejects", { table: table.name });
-  const rows = result.rows.length ? rejectList(result) : empty("No events are quarantined.");
-  return card("Quarantined events", rowCount(result), rows);
+  if (result.rows.length === 0) return card("Quarantined events", null, empty("No events are quarantined."));
+  const expiry = retention === null ? "They never expire." : `Each expires ${duration(retention / 1000)} after it arrived.`;
+  const advice = `${expiry} Correct their cause, for example a column's type, and then apply them again:`;
+  const note = result.is_truncated ? `the latest ${count(result.rows.length)} of ${count(table.rejects)}` : `${rowCount(result)}, latest first`;
+  const steps = html("div", { class: "body" }, advice, copyable(`tidegate rejects replay ${table.name}`));
+  return card("Quarantined events", note, steps, rejectList(result));
 }
 
 const feedCards = (feed, now) => [lagCharts(feed.lag, now, `pipeline ${feed.name}`), partitionCard(feed.partitions)];
@@ -248,34 +230,52 @@ const TABS = new Map([
 ]);
 const READERS_TABS = ["rows", "changes", "rejects"];
 
-function showLogicalView(page, { table, spec }, context) {
-  const problems = grouped([table]);
-  const title = heading([shownName(table.name), conditionBadge(table)], "A logical view stores no rows");
-  fill(page, title, problemList(problems, context), card("Query", null, queryText(spec)));
-  return problems;
+function tabLinks({ table, key_ranges }, current, first) {
+  const tabLink = ([id, [title]]) => {
+    const address = href("tables", table.name, ...(id === first ? [] : [id]));
+    return html("a", { key: id, href: address, "aria-current": id === current && "page" }, title);
+  };
+  const tabs = [...TABS]
+    .filter(([id]) => table.can_read || !READERS_TABS.includes(id))
+    .filter(([id]) => id !== "ranges" || key_ranges.length > 0)
+    .filter(([id]) => id !== "view" || table.view);
+  return html("nav", { class: "tabs", "aria-label": "Table" }, tabs.map(tabLink));
 }
 
-export function tablePage(page, name, chosenTab, version) {
-  const [overview, content] = [html("div"), html("div", {}, empty("Loading…"))];
-  const activity = html("div");
-  // The button outlasts redraws, so that it stays disabled during a long refresh.
-  const refresh = html("span", { class: "buttons" }, refreshButton(name));
-  let shownVersion = null;
+export function tablePage(name, chosenTab, version) {
+  const firstTab = (table) => (table.view ? "view" : "schema");
+  const problems = ({ table }) => grouped([{ name, can_read: table.can_read, problems: table.problems }]);
+  /** The tab's content, and the commit that it shows. */
+  let cached = null;
 
-  return async (context) => {
+  async function load() {
     const details = await get("table", { table: name });
-    const { table, feeds, expectations, now_ms } = details;
-    if (isLogicalView(name)) return showLogicalView(page, details, context);
-    const firstTab = table.view ? "view" : "schema";
-    const tab = chosenTab ?? firstTab;
-    const tabLink = ([id, [title]]) =>
-      html("a", { href: href("tables", name, ...(id === firstTab ? [] : [id])), "aria-current": id === tab && "page" }, title);
-    const problems = grouped([{ name, problems: table.problems }]);
+    if (isLogicalView(name)) return details;
+    const tab = chosenTab ?? firstTab(details.table);
+    const commit = `${details.table.version} ${details.table.commits[0]?.time_ms}`;
+    if (cached?.commit !== commit || ["jobs", "ranges"].includes(tab)) {
+      const [, loadTab] = TABS.get(tab) ?? TABS.get("schema");
+      cached = await loadTab(details, version).then(
+        (content) => ({ commit, content }),
+        (error) => ({ content: failure(error) }),
+      );
+    }
+    return { ...details, tab, content: cached.content };
+  }
+
+  function view(details, context) {
+    const { table, feeds, now_ms, tab } = details;
+    const problemCards = problemList(problems(details), context);
+    if (isLogicalView(name)) {
+      const title = heading([shownName(name), conditionBadge(table)], "A logical view stores no rows");
+      return [title, problemCards, card("Query", null, queryText(details.spec))];
+    }
+
     const writers = table.pipelines.length > 0 && [" · pipeline ", pipelinesOf(table, context.session)];
-    fill(
-      overview,
-      heading([name, conditionBadge(table), table.view && details.can_write && refresh], [table.location, writers]),
-      problemList(problems, context),
+    const refresh = table.view && details.can_write && html("span", { class: "buttons" }, refreshButton(name));
+    return [
+      heading([name, conditionBadge(table), refresh], [table.location, writers]),
+      problemCards,
       stats({
         Rows: count(table.rows),
         Size: bytes(table.bytes),
@@ -284,27 +284,14 @@ export function tablePage(page, name, chosenTab, version) {
         Version: count(table.version),
         [table.view ? "Last refresh" : "Last batch"]: ago(table.last_batch_ms, now_ms),
       }),
-    );
-    fill(
-      activity,
+      tabLinks(details, tab, firstTab(table)),
+      html("div", { key: tab }, details.content),
       lineageCard(name, details.lineage, now_ms),
       activityCharts([table], timeRange([table], now_ms)),
       feeds.map((feed) => feedCards(feed, now_ms)),
-      expectationCard(expectations),
-    );
-    // Other tabs are loaded once, so that rows do not move while they are being read.
-    const isLive = tab === "jobs" || tab === "ranges" || (tab === "view" && shownVersion !== table.version);
-    const isShown = shownVersion !== null;
-    if (isShown && !isLive) return problems;
-    const tabs = [...TABS]
-      .filter(([id]) => details.can_read || !READERS_TABS.includes(id))
-      .filter(([id]) => id !== "ranges" || details.key_ranges.length > 0)
-      .filter(([id]) => id !== "view" || table.view)
-      .map(tabLink);
-    if (!isShown) fill(page, overview, html("nav", { class: "tabs", "aria-label": "Table" }, tabs), content, activity);
-    shownVersion = table.version;
-    const [, load] = TABS.get(tab) ?? TABS.get("schema");
-    fill(content, await load(details, version).catch(failure));
-    return problems;
-  };
+      expectationCard(details.expectations),
+    ];
+  }
+
+  return { load, view, problems };
 }

@@ -3,7 +3,7 @@
 import { get, post } from "./api.js";
 import { badge, card, empty, grid, html, link } from "./elements.js";
 import { count, duration, isLogicalView, timestamp } from "./format.js";
-import { taskButton } from "./problems.js";
+import { taskButton } from "./tasks.js";
 
 const REFRESHES_MAX = 10;
 
@@ -59,6 +59,6 @@ export async function viewTab({ table, spec, recompute_reason }) {
   const method = recompute_reason && `the latest was recomputed, because ${recompute_reason}`;
   return [
     card("Query", refreshRule(spec.properties), queryText(spec)),
-    card("Last refreshes", method, refreshes.length ? grid(columns, refreshes) : empty("No recent refreshes.")),
+    card("Last refreshes", method, refreshes.length ? grid(columns, refreshes, { keyOf: (line) => line.version }) : empty("No recent refreshes.")),
   ];
 }
