@@ -51,7 +51,7 @@ pub use read::constraints::{ENFORCED_KEY, enforces_key, is_not_null, not_null_pr
 pub use read::deliveries::identity::keep_record_identity;
 pub use read::empty_partitions::with_stored_partitions;
 pub use read::privacy::ledger::inherited::{InheritedKeys, KeyLookup};
-pub use read::privacy::masks::{MASK_DOMAIN, load_masks};
+pub use read::privacy::masks::{MASK_DOMAIN, check_mask_secret, load_masks};
 pub use remote_object::{ObjectVersion, RemoteObject};
 pub use resources::limits::Limits;
 pub use resources::observer::{BatchObserver, BatchPhase, BatchProgress};

@@ -10,6 +10,7 @@ use tidegate_rpc::v1;
 use crate::checkpoint::{Checkpoint, Lag, Progress, RetainedLog};
 use crate::host::Host;
 pub use crate::listing::{Listing, Omission};
+use crate::run::Failure;
 use crate::session::Session;
 use crate::spec::{Section, StreamSpec, Unspecified};
 
@@ -141,8 +142,8 @@ pub struct Inventory {
     pub omitted: BTreeMap<String, Omission>,
     /// Why a source would be copied, by the member name of its target and itself.
     pub copies: BTreeMap<String, &'static str>,
-    /// Why such a copy may not take over its existing target, by the same name.
-    pub refusals: BTreeMap<String, crate::run::Failure>,
+    /// Why such a copy could not create or take over its target, by the same name.
+    pub refusals: BTreeMap<String, Failure>,
 }
 
 impl Inventory {

@@ -8,7 +8,7 @@ from urllib.parse import urlencode
 
 import pytest
 import tidegate
-from operations_rig import EVENT, TOKENS, Rig, held_downloads, spec, start_pipeline
+from operations_rig import EVENT, TOKENS, Rig, held_downloads, kill, spec, start_pipeline
 from pyarrow import parquet
 
 
@@ -42,7 +42,7 @@ def test_a_stuck_table_shows_everywhere_and_an_operator_can_act(rig, cli, eventu
     assert (problem["pipeline"], problem["since_ms"] > 0) == ("landing", True)
     assert "NULL_KEY" in problem["message"] and problem["hint"] in node.run("pipeline", "status", "landing").stdout
     for caller, has_page in [("reader", True), ("monitor", False)]:
-        listed = {"name": "shop.orders", "has_page": has_page, "problems": [problem]}
+        listed = {"name": "shop.orders", "has_page": has_page, "can_read": has_page, "problems": [problem]}
         assert get(rig, node, "attention", caller)["tables"] == [listed]
     assert [get(rig, node, "attention", "outsider")[part] for part in ("tables", "pipelines")] == [[], []]
     [pipeline] = get(rig, node, "pipelines", "monitor")
@@ -151,6 +151,25 @@ def test_jobs_are_listed_by_role_and_an_operator_cancels_one(rig, aws, s3, event
 
 
 @pytest.mark.core
+def test_rejects_and_a_failed_upload_are_reported_after_a_restart(rig):
+    node = rig.node(auth=rig.auth)
+    node.create(spec("shop.orders", on_invalid="quarantine"))
+    for seq in 1, 2:
+        node.apply("shop.orders", [EVENT, EVENT | {"id": None, "seq": seq}])
+    node.create(spec("shop.items"))
+    node.fails("apply", "shop.items", node.write("bad.jsonl", [EVENT | {"id": None}]))
+    node.run("sql", "CREATE VIEW shop.v AS SELECT 1 AS n")
+    kill(node)
+
+    node = rig.node(node.port, auth=rig.auth)
+    rig.eventually(lambda: rig.is_ready(node))
+    tables = get(rig, node, "tables", "reader")["tables"]
+    expected = {"_views.shop.v": ("active", 0), "shop.items": ("failing", 0), "shop.orders": ("warned", 2)}
+    assert {table["name"]: (table["condition"], table["rejects"]) for table in tables} == expected
+    assert [row[1] for row in get(rig, node, "rejects?table=shop.orders", "reader")["rows"]] == ["2", "1"]
+
+
+@pytest.mark.core
 def test_a_reader_sees_sample_rows(rig):
     node = rig.node(auth=rig.auth)
     node.create(spec("shop.orders"))
@@ -160,4 +179,4 @@ def test_a_reader_sees_sample_rows(rig):
     assert ([column["name"] for column in sample["columns"]], len(sample["rows"])) == (list(EVENT), 100)
     assert get(rig, node, "rows?table=shop.orders&version=1", "reader")["rows"] == [[str(2**53 + 1), "1", None]]
     for caller, can_read in [("reader", True), ("operator", False)]:
-        assert get(rig, node, "table?table=shop.orders", caller)["can_read"] == can_read
+        assert get(rig, node, "table?table=shop.orders", caller)["table"]["can_read"] == can_read

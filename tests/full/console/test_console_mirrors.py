@@ -33,6 +33,10 @@ def test_the_choices_stay_and_the_name_follows_the_reference(request, db, cli, p
     page.get_by_label("Mirror public.logs").uncheck()
     mask_emails(page, "env:KEY")
 
+    page.get_by_label("Mirror public.users").uncheck()
+    assert not page.get_by_label("Masked table").evaluate("list => list.checkValidity()")
+    page.get_by_label("Mirror public.users").check()
+
     page.get_by_label("Secret reference").fill("env:CRM_URL")
     expect(page.get_by_role("button", name="Start mirror")).to_be_disabled()
     press(page, "Check")
@@ -95,7 +99,7 @@ def test_a_failed_mirror_names_its_remedy(request, db, page, eventually):
     press(page, "Copy all again")
     expect_state(page, "shop.users", "following")
     eventually(lambda: db.differences("users") == [])
-    assert "Rows that only the lake has are removed" in questions[0]
+    assert "rows that only the lake has are removed" in questions[0]
     expect(source_row(page, "shop.users").get_by_role("button", name="Copy again")).to_be_visible()
 
 
@@ -104,7 +108,7 @@ def test_the_check_refuses_the_tables_of_another_database(request, db, cli, page
     for database in db, crm:
         database.sql(f"{TABLES} INSERT INTO users VALUES (1, '{database.name}')")
     node = Rig(request).node()
-    node.run("mirror", "env:PG_URL")
+    node.run("mirror", "env:PG_URL", env={"PG_URL": crm.url})
     eventually(lambda: "crm" in node.run("read", "crm.users", code=None).stdout)
     node.run("pipeline", "drop", "crm")
 
@@ -116,3 +120,14 @@ def test_the_check_refuses_the_tables_of_another_database(request, db, cli, page
     page.get_by_label("Replace tables").check()
     press(page, "Check")
     expect(page.get_by_role("button", name="Start mirror")).to_be_enabled()
+
+
+def test_the_check_tries_the_columns_of_each_table(request, db, page):
+    db.sql("""CREATE TABLE users (id int PRIMARY KEY, email int);
+        CREATE TABLE prices (id int PRIMARY KEY, valid_to date);
+        CREATE TABLE cased (id int PRIMARY KEY, "A" int, a int)""")
+    open_form(page, Rig(request).node(env={"KEY": "planted-secret-of-the-masks"}))
+    mask_emails(page, "env:KEY")
+    page.get_by_label("History of public.prices").check()
+    press(page, "Check")
+    check(page, "preflight-columns", "not ready", "expected type string", "name of a history column", "only in case")

@@ -323,7 +323,7 @@ def test_an_admin_operates_a_mirror_after_a_migration(request, db, page, eventua
     check(page, "mirror-different", "TOO_MANY_DELETES", "the source lacks 241")
     press(page.locator(".problem", has_text="TOO_MANY_DELETES"), "Copy again")
     expect(page.locator(".problem", has_text="TOO_MANY_DELETES")).to_have_count(0)
-    assert "Rows that only the lake has are removed" in questions[-1]
+    assert "rows that only the lake has are removed" in questions[-1]
     eventually(lambda: db.differences("orders") == [])
     db.assert_mirrored("sessions")
 

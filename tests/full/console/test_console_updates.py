@@ -1,6 +1,7 @@
 """Pages stay current while they are in use, and show what the command line shows."""
 
 import re
+import signal
 
 import pytest
 from console_browser import check, follow, press, run, sign_in, table_row
@@ -26,12 +27,15 @@ def test_an_update_keeps_the_focus_the_selection_and_the_scrolling(rig, page):
     page.locator("h1").evaluate("title => getSelection().selectAllChildren(title)")
     position = scroller.evaluate("list => (list.scrollLeft = 60, list.scrollLeft)")
 
+    node.apply("b", [EVENT])
+    expect(table_row(page, "b").locator("td").last).to_have_text("1")
+    assert (position, scroller.evaluate("list => list.scrollLeft")) == (60, 60)
+
     # The failed table moves to the top of the list.
     node.fails("apply", "b", node.write("bad.jsonl", [INVALID]))
     expect(page.locator("tbody tr").first).to_contain_text(re.compile("^bfailed"))
     expect(link).to_be_focused()
-    assert (page.evaluate("getSelection().toString()"), scroller.evaluate("list => list.scrollLeft")) == ("Tables", 60)
-    assert position == 60
+    assert page.evaluate("getSelection().toString()") == "Tables"
 
 
 def test_tabs_follow_their_table_and_recover_from_a_failed_request(rig, page):
@@ -65,6 +69,15 @@ def test_a_page_says_since_when_it_is_old_and_forgets_what_was_dropped(rig, cli,
     expect(page.get_by_role("button", name="Pause")).to_be_disabled()
     page.unroute("**/api/session*")
     expect(page.get_by_role("button", name="Pause")).to_be_enabled()
+    node.process.send_signal(signal.SIGSTOP)
+    expect(page.get_by_role("button", name="Pause")).to_be_disabled()
+    node.process.send_signal(signal.SIGCONT)
+    expect(page.get_by_role("button", name="Pause")).to_be_enabled()
+
+    # The focus stays where the button was.
+    page.get_by_role("button", name="Pause").press("Enter")
+    expect(page.get_by_role("button", name="Resume").first).to_be_visible()
+    expect(page.locator("h1 .buttons")).to_be_focused()
 
     node.run("pipeline", "drop", "landing")
     check(page, "dropped", "pipeline landing: does not exist")
@@ -114,8 +127,8 @@ def test_rejects_are_counted_and_listed_latest_first(rig, page):
 
 def test_a_reader_sees_columns_and_views_as_sql_does(rig, page):
     node = rig.node(auth=rig.auth)
-    node.run("sql", "CREATE TABLE shop.t (id BIGINT, email STRING NOT NULL); CREATE VIEW shop.v AS SELECT id FROM shop.t")
-    node.run("sql", "CREATE VIEW hr.pay AS SELECT 1 AS n")
+    node.run("sql", "CREATE TABLE shop.t (id BIGINT, email STRING NOT NULL)")
+    node.run("sql", "CREATE VIEW shop.v AS SELECT id FROM shop.t; CREATE VIEW hr.pay AS SELECT 1 AS n")
     page.goto(f"{node.http}/#/tables/shop.t")
     sign_in(page, TOKENS["reader"])
     expect(page.locator("tbody tr")).to_have_text(["idbigintyes", "emailstringno"])
@@ -128,7 +141,8 @@ def test_a_reader_sees_columns_and_views_as_sql_does(rig, page):
 def test_an_outdated_view_and_a_failed_batch_outlast_a_restart(rig, page, eventually):
     node = rig.node()
     node.create(spec("t"))
-    node.run("sql", "CREATE MATERIALIZED VIEW v TRIGGER ON UPDATE AS SELECT * FROM t; ALTER TABLE t ADD COLUMNS (n INT)")
+    node.run("sql", "CREATE MATERIALIZED VIEW v TRIGGER ON UPDATE AS SELECT * FROM t")
+    node.run("sql", "ALTER TABLE t ADD COLUMNS (n INT)")
     node.apply("t", [EVENT])
     node.fails("apply", "t", node.write("bad.jsonl", [INVALID]))
     eventually(lambda: node.json("table", "describe", "v")["warnings"])

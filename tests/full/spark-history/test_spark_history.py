@@ -12,7 +12,7 @@ USING (SELECT id AS merge_key, * FROM events UNION ALL SELECT NULL, * FROM event
 ON t.id = s.merge_key AND t.__END_AT IS NULL
 WHEN MATCHED THEN UPDATE SET __END_AT = s.seq
 WHEN NOT MATCHED AND s.merge_key IS NULL AND s.city IS DISTINCT FROM 'gone'
-THEN INSERT VALUES (s.id, s.city, s.seq, NULL)
+THEN INSERT (id, city, __START_AT, __END_AT) VALUES (s.id, s.city, s.seq, NULL)
 """
 COLUMNS = "id BIGINT, city STRING, __START_AT BIGINT, __END_AT BIGINT"
 

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use tidegate_change::pipeline::member_name;
+use tidegate_change::spec::SOURCE_TABLE;
 use tidegate_change::spec::alter::alter;
-use tidegate_change::spec::{ResolvedSpec, SOURCE_TABLE};
 use tidegate_change::{Code, Error, Result};
 use tidegate_decode::routing::names_its_table;
 use tidegate_rpc::v1;
@@ -143,7 +143,11 @@ async fn check(
     route.keys.clone_from(&spec.keys);
     tidegate_expression::check_conditions(&spec)?;
     tidegate_apply::check_supported(&spec)?;
-    tidegate_apply::load_masks(&ResolvedSpec::declared(spec.clone()))?;
+    let snapshot = match existing.as_ref().filter(|_| !spec.mask.is_empty()) {
+        Some(_) => Some(reader.snapshot(&target.name, None).await?),
+        None => None,
+    };
+    tidegate_apply::check_mask_secret(&spec, snapshot.as_ref())?;
     existing.map_or(Ok(()), |existing| {
         alter(&existing, spec.clone())
             .map(drop)

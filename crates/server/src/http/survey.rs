@@ -24,6 +24,8 @@ use crate::extension::{PipelineTableView, PipelineView};
 use crate::serving::Serving;
 
 const CONCURRENT_TABLES: usize = 8;
+/// A table that gets no further batch must not stay failed for ever.
+const FAILURE_SHOWN_MS: i64 = 7 * 24 * 3_600_000;
 /// Errors of pipelines must show also when the lake does not respond.
 const WARNINGS_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -263,7 +265,7 @@ impl<'a> Survey<'a> {
         let (time_ms, error) = self.failed_batches.get(id)?;
         let problem = Problem::of_error(Condition::Failing, error);
         let is_latest = state.marks.iter().all(|mark| mark.time_ms < *time_ms);
-        is_latest.then(|| Problem {
+        (is_latest && self.now_ms() - time_ms < FAILURE_SHOWN_MS).then(|| Problem {
             message: format!("The last batch failed: {}", problem.message),
             since_ms: Some(*time_ms),
             ..problem

@@ -8,6 +8,8 @@ mod recopy;
 mod release;
 mod takeover;
 
+use std::collections::BTreeMap;
+
 use futures::future::BoxFuture;
 use tidegate_capture::mirror::{self, Capture, Database, MirrorName, SourceTable, member_name};
 use tidegate_capture::{Address, Dialect};
@@ -17,6 +19,7 @@ use tidegate_privacy::identity::Followed;
 use tidegate_rpc::v1;
 use tidegate_stream::checkpoint::{Checkpoint, Progress, RetainedLog};
 use tidegate_stream::host::Host;
+use tidegate_stream::run::Failure;
 use tidegate_stream::session::Session;
 use tidegate_stream::source::{Cleanup, Inventory, Listing, Source, update_lag};
 use tidegate_stream::spec::StreamSpec;
@@ -34,6 +37,7 @@ use crate::progress::activity::copy_reason;
 use crate::progress::{DatabaseProgress, HasDatabase, HasDatabaseTable, read_only_checkpoint};
 use crate::rows::{Evaluator, Reader, RowFilter, Transform};
 use crate::spec::DatabaseSpec;
+use crate::target::check_new;
 use crate::verify::Schedule;
 
 /// The target of a seek that copies tables again.
@@ -347,6 +351,15 @@ async fn list(
     (selected, listing): (Vec<impl SourceTable + Adapt>, Listing),
     mut inventory: Inventory,
 ) -> Result<Inventory> {
+    let state = host.sink.local_state();
+    let mut sources_by_target = BTreeMap::<String, usize>::new();
+    for target in selected
+        .iter()
+        .flat_map(|table| spec.targets(&table.name()))
+    {
+        *sources_by_target.entry(target.name).or_default() += 1;
+    }
+
     for table in selected {
         let layout = table.layout();
         for target in spec
@@ -367,11 +380,26 @@ async fn list(
                 .await?
                 .layout();
                 Box::pin(check_filter(spec, target, &layout)).await?;
-                Transform::of(host, spec, target, &layout).await
+                Transform::of(host, spec, target, &layout).await?;
+                Ok::<_, Error>(layout)
             };
-            checked
+            let received = checked
                 .await
                 .map_err(|e| e.context(format!("table {}", target.name)))?;
+
+            // The columns of a transformed or merged table are not those of one source.
+            let sources = sources_by_target
+                .get(&target.name)
+                .copied()
+                .unwrap_or_default();
+            let is_plain = target.transform.is_none() && !target.merges(sources);
+            if is_plain
+                && state.table_named(&target.name).is_none()
+                && let Err(error) = check_new(target, &received)
+            {
+                let name = member_name(&target.name, &layout.source);
+                inventory.refusals.insert(name, Failure::from(&error));
+            }
             if let Some(reason) = copy_reason(checkpoint, target, &layout) {
                 inventory
                     .copies

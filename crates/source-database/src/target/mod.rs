@@ -7,6 +7,8 @@ pub(crate) mod hiding;
 
 use std::collections::BTreeMap;
 
+use arrow::array::RecordBatch;
+use tidegate_apply::load_masks;
 use tidegate_capture::Layout;
 use tidegate_capture::mirror::Prepared;
 use tidegate_change::spec::{
@@ -320,6 +322,17 @@ fn with_columns(mut spec: TableSpec, layout: &Layout) -> Result<TableSpec> {
     check_names(&columns)?;
     spec.schema = Some(columns);
     Ok(with_marks(spec, &layout.text_comparisons))
+}
+
+/// Fails if a target that does not exist yet could not be created with the columns of its only source.
+pub(crate) fn check_new(target: &Target, layout: &Layout) -> Result<()> {
+    let mut spec = with_columns(target.spec(None, &layout.keys())?, layout)?;
+    hiding::spell_exclusions(&mut spec, layout);
+    spec.validate()?;
+
+    let table = ResolvedSpec::declared(spec);
+    let no_rows = RecordBatch::new_empty(table.layout()?.table_schema());
+    load_masks(&table)?.map_or(Ok(()), |masks| masks.apply(&no_rows).map(drop))
 }
 
 fn with_marks(mut spec: TableSpec, fields: &TextComparisons) -> TableSpec {

@@ -11,6 +11,11 @@ use super::lexer::{is_word, nesting};
 use super::statement::Name;
 use crate::error::{at, invalid, unsupported};
 
+/// Whether a token is a word that SQL does not know.
+pub(super) fn is_plain_name(token: &Token) -> bool {
+    matches!(token, Token::Word(word) if word.keyword == Keyword::NoKeyword && word.quote_style.is_none())
+}
+
 type Parse<T> = fn(&mut Parser<'static>) -> Result<T, ParserError>;
 
 pub(super) struct Cursor {
@@ -97,7 +102,6 @@ impl Cursor {
     }
 
     pub(super) fn expect_end(&self) -> Result<()> {
-        let is_plain_name = |token: &Token| matches!(token, Token::Word(word) if word.keyword == Keyword::NoKeyword && word.quote_style.is_none());
         let before = (0..self.parser.index())
             .rev()
             .map(|index| self.parser.token_at(index));

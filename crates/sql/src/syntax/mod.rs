@@ -25,7 +25,7 @@ use arrow::datatypes::{Field, Fields};
 use datafusion::sql::sqlparser::tokenizer::{Location, Token};
 use tidegate_change::Result;
 
-use cursor::Cursor;
+use cursor::{Cursor, is_plain_name};
 use definition::Defined;
 pub(crate) use fragment::{Fragment, quote_name, quote_text};
 pub(crate) use lexer::{HISTORY, STREAM};
@@ -134,6 +134,7 @@ impl Cursor {
         ];
         match parsers.iter().find(|(words, _)| self.take(words)) {
             Some((_, parse)) => parse(self),
+            None if is_plain_name(self.peek(0)) => Err(self.expected("a statement")),
             None => Err(self.unsupported("statement")),
         }
     }

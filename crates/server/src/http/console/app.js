@@ -84,10 +84,14 @@ function sessionFooter(session) {
 }
 
 /** Why the page may not show the present. */
+function obstacle() {
+  const isSlow = state.pending && Date.now() - state.pending.startMs > PATIENCE_MS;
+  return state.error ?? (isSlow ? { message: "The node is slow to answer." } : null);
+}
+
 function banner() {
-  const { shown, error, pending, context } = state;
-  const isSlow = pending && Date.now() - pending.startMs > PATIENCE_MS;
-  const cause = error ?? (isSlow && { message: "The node is slow to answer." });
+  const { shown, context } = state;
+  const cause = obstacle();
   const since = shown && `This page has not been updated since ${timestamp(shown.timeMs)} UTC. It keeps trying.`;
   if (cause) return failure({ ...cause, message: cause.message, causes: [...(cause.causes ?? []), since] });
 
@@ -103,11 +107,11 @@ function content() {
   return [
     banner(),
     // The page for nodes has the cluster's faults in full.
-    wanted.page !== nodesPage && (clusterError ? failure(clusterError) : clusterFaults()),
+    wanted.page !== nodesPage && context.session.can_monitor && (clusterError ? failure(clusterError) : clusterFaults()),
     context.disk && warning(`DISK_FILLING: ${context.disk}`),
     noticeBox(),
     (shown || error) && problemSummary(without(context.problems, own), context),
-    html("div", { key: wanted.key, id: "page", class: error && "outdated" }, page),
+    html("div", { key: wanted.key, id: "page", class: shown && obstacle() && "outdated" }, page),
   ];
 }
 
@@ -117,15 +121,21 @@ function draw() {
   for (const item of menu.querySelectorAll("[data-monitor]")) item.hidden = !session?.can_monitor;
   render(session && sessionFooter(session), footer);
 
-  tasks.areBlocked = Boolean(state.error);
-  const [focused, earlierStart] = [document.activeElement, main.querySelector("[autofocus]")];
+  tasks.areBlocked = obstacle() !== null;
+  const focusPath = pathOf(document.activeElement);
+  const earlierStart = main.querySelector("[autofocus]");
   render(state.signsIn ? signInForm() : content(), main);
 
-  // A row that has moved in its list loses the focus.
+  // A row loses the focus when it moves in its list. If the focused element is gone, its nearest container takes over.
   const start = main.querySelector("[autofocus]");
-  const target = start && start !== earlierStart ? start : focused;
-  if (target !== document.activeElement) target?.focus({ preventScroll: true });
+  const target = start && start !== earlierStart ? start : focusPath.find((element) => element.isConnected);
+  if (!target || target === document.activeElement) return;
+  if (target.tabIndex < 0) target.tabIndex = -1;
+  target.focus({ preventScroll: true });
 }
+
+/** An element and its containers, innermost first. */
+const pathOf = (element) => (element ? [element, ...pathOf(element.parentElement)] : []);
 
 /** A dead node slows this request down, so pages do not wait for it. */
 async function updateNodes() {

@@ -32,8 +32,9 @@ export const muted = (...text) => html("span", { class: "muted" }, text);
 export const empty = (...text) => html("p", { class: "empty" }, text);
 
 export const toneOf = (text) => Object.keys(TONES).find((tone) => TONES[tone].includes(text)) ?? "";
+const exactBadge = (text) => html("span", { class: `badge ${toneOf(text)}` }, text);
 // The routes call a table `failing` when `pipeline status` calls it `failed`.
-export const badge = (text) => html("span", { class: `badge ${toneOf(text)}` }, text === "failing" ? "failed" : text);
+export const badge = (text) => exactBadge(text === "failing" ? "failed" : text);
 
 export const heading = (title, subtitle) => html("header", {}, html("h1", {}, title), muted(subtitle));
 
@@ -122,7 +123,7 @@ export function grid(columns, rows, { keyOf = (_, index) => index, detail = () =
 /** Rows returned by the node. */
 export function resultGrid(result) {
   const columns = result.columns.map(({ name, is_numeric }, index) => {
-    const show = name === "_change_type" ? badge : (text) => html("div", { class: "value" }, text);
+    const show = name === "_change_type" ? exactBadge : (text) => html("div", { class: "value" }, text);
     const content = (row) => (row[index] === null ? html("i", { class: "muted" }, "NULL") : show(row[index]));
     return [name, content, is_numeric && "number"];
   });

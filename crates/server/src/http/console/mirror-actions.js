@@ -60,11 +60,13 @@ export const mirrorButtons = (pipeline, session) => [
   canDrop(pipeline, session) && taskButton("Drop mirror", () => drop(pipeline.name)),
 ];
 
+const inclusionQuestion = (source) =>
+  `Copy ${source} into the lake, and follow its changes? Its columns are stored in clear text, unless the pipeline file masks them.`;
+
 export function sourceButtons(pipeline, { source, table, state, is_selectable }, session) {
   const change = (label, path, body, question) =>
     action(label, path, { pipeline: pipeline.name }, body, { question: question + restartNote(pipeline) });
   const recopy = `Read all rows of ${source} again? ${table} stays readable meanwhile. ${RECOPY_EFFECT}`;
-  const include = `Copy ${source} into the lake, and follow its changes?`;
   // The copy of one table cannot start while the whole mirror fails.
   const canRecopy = session.is_admin && !pipeline.error && ["following", "comparing", "failed"].includes(state);
   const canExclude = canEdit(pipeline, session) && !["excluded", "retired"].includes(state);
@@ -74,7 +76,7 @@ export function sourceButtons(pipeline, { source, table, state, is_selectable },
     canVerify(pipeline, session) && state === "following" && verifyButton("Verify", pipeline, table),
     canRecopy && change("Copy again", "pipeline/recopy", { table, source }, recopy),
     canExclude && taskButton("Exclude", () => exclude(pipeline.name, source, restartNote(pipeline))),
-    canEdit(pipeline, session) && is_selectable && change("Include", "pipeline/select", { add: [source] }, include),
+    canEdit(pipeline, session) && is_selectable && change("Include", "pipeline/select", { add: [source] }, inclusionQuestion(source)),
   );
 }
 
@@ -94,6 +96,7 @@ export function addTableControl() {
   }
 
   async function add(pipeline, source) {
+    if (!confirm(inclusionQuestion(source))) return null;
     await post("pipeline/select", { add: [source] }, { pipeline });
     offer([]);
     return `${source} was added to the pipeline file.`;

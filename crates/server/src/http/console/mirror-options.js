@@ -41,8 +41,7 @@ export function requestOf(choices, tables) {
     tables: sources((table) => isMirrored(choices, table) && !isCovered(table)),
     exclude: sources((table) => !isMirrored(choices, table) && isCovered(table)),
     history: sources((table) => hasHistory(choices, table)),
-    // A mask's entry would select its table again.
-    masks: choices.masks.filter(({ source }) => choices.mirrored.get(source) !== false),
+    masks: choices.masks,
     mask_secret: needsSecret(choices) ? text("maskSecret") : null,
     numeric: text("numeric"),
     iceberg: choices.iceberg,
@@ -87,16 +86,17 @@ export function maskCard(choices, tables) {
     return html("button", { class: "action", type: "button", click }, label);
   };
 
-  // A choice that the database lacks leaves its list empty, which the browser does not accept.
+  // A mask is never dropped unseen. If its table or column is not on offer, its list is empty, and the browser rejects the form.
   function line(row) {
     const select = (label, name, options) => html("select", { required: true, "aria-label": label, ...bound(row, name) }, options);
     const own = tables.find((table) => table.source === row.source);
-    const sources = tables.filter((table) => table === own || selected.includes(table)).map((table) => option(table.source));
+    const sources = selected.map((table) => option(table.source));
+    const isFree = (name) => !choices.masks.some((other) => other !== row && other.source === row.source && other.column === name);
     return html(
       "div",
       { key: row, class: "body inline-fields" },
       select("Masked table", "source", sources),
-      select("Masked column", "column", [option("", "Choose a column"), own?.value_columns.map((name) => option(name))]),
+      select("Masked column", "column", [option("", "Choose a column"), own?.value_columns.filter(isFree).map((name) => option(name))]),
       select("Mask", "mask", [option("hash", "Store a hash"), option("null", "Store NULL")]),
       button("Remove", (masks) => masks.filter((other) => other !== row)),
     );

@@ -29,7 +29,7 @@ const FIXED_LIST =
 /** What the mirror would do other than create a table, and except for the tables that the user has left out. */
 function planNotes({ plan, tables }) {
   const targets = new Set(tables.map(({ table }) => table));
-  return plan.filter(({ table, action }) => action !== "create" && targets.has(table));
+  return plan.filter(({ table, action }) => action !== "create" && (action !== "skip" || targets.has(table)));
 }
 
 function preflightCard(result, { exclude }) {

@@ -70,7 +70,8 @@ function subject({ state, code, tables, pipeline }, session) {
   ];
 }
 
-export const RECOPY_EFFECT = "Rows that only the lake has are removed, so first copy those that you need to another table.";
+export const RECOPY_EFFECT =
+  "Current rows that only the lake has are removed, or closed in a history table. First copy those that you need to another table.";
 
 /** The button that runs the command which the hint of a stopped table or mirror names. */
 function continueButton({ message, hint, accepts, pipeline, tables }, session) {
@@ -84,7 +85,7 @@ function continueButton({ message, hint, accepts, pipeline, tables }, session) {
 
   const offers = (options) => session.is_admin && hint?.includes(`\`tidegate pipeline recopy ${pipeline}${options}\``);
   const recopy = (label, body, subject) => {
-    const question = `Read all rows of ${subject} from the database again? ${RECOPY_EFFECT}\n\nHint: ${hint}`;
+    const question = `Replace the rows of ${subject} with those of the database that its URL now names? ${RECOPY_EFFECT}\n\nHint: ${hint}`;
     return action(label, "pipeline/recopy", { pipeline }, body, { question });
   };
   if (table && offers(` --table ${table}`)) return recopy("Copy again", { table }, table);
@@ -126,7 +127,7 @@ export function healthLine(groups) {
   const parts = [...subjects].map(([state, names]) => [badge(state), names.size > 1 ? count(names.size) : [...names]]);
   const warnings = groups.filter(({ code }) => code);
   const isWarned = warnings.some((warning) => harm(warning) >= 0);
-  if (!parts.length && !isWarned) parts.push([badge("healthy"), "Nothing is failing or overdue"]);
+  if (!parts.length && !isWarned) parts.push([badge("healthy"), "Nothing that you may see is failing or overdue"]);
   if (warnings.length) parts.push([badge(isWarned ? "warned" : "notice"), plural(warnings.length, "cause")]);
   const click = () => document.querySelector("#problems").focus();
   const show = groups.length > 0 && html("button", { class: "action", click }, "Details");

@@ -95,8 +95,8 @@ export function tablesPage() {
     const tables = all.filter((table) => table.name.toLowerCase().includes(search.text.toLowerCase()));
     const range = timeRange(tables, now_ms);
     const filter = html("input", { type: "search", placeholder: "Filter tables", "aria-label": "Filter tables", ...bound(search, "text") });
-    const mirror = session.is_admin && [", or ", link("mirror a database", "mirror")];
-    const none = empty("No tables to show. Create one with ", code("tidegate table create"), mirror, ".");
+    const create = [" Create one with ", code("tidegate table create"), ", or ", link("mirror a database", "mirror"), "."];
+    const none = empty("No tables to show.", session.is_admin && create);
     const more = problems.length - PROBLEMS_MAX;
     const rest = more > 0 && html("p", {}, `Not shown: ${plural(more, "further problem")}.`);
     return [
