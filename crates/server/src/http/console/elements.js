@@ -5,8 +5,14 @@ import { Component, Fragment, h } from "./preact.js";
 
 const TONES = {
   good: ["active", "live", "running", "ready", "recovered", "insert", "succeeded", "following", "current", "healthy"],
-  bad: ["quarantined", "unreadable", "dead", "gone", "failed", "failing", "error", "not ready", "delete", "stale", "different", "blocked", "fail"],
-  warning: ["paused", "stopped", "starting", "lagging", "warned", "draining", "dropping", "unknown", "degraded", "exists", "not followed", "waiting", "incomplete", "skip"],
+  bad: [
+    "quarantined", "unreadable", "dead", "gone", "failed", "failing", "error",
+    "not ready", "delete", "stale", "different", "blocked", "fail",
+  ],
+  warning: [
+    "paused", "stopped", "starting", "lagging", "warned", "draining", "dropping",
+    "unknown", "degraded", "exists", "not followed", "waiting", "incomplete", "skip",
+  ],
   accent: ["leader", "generated", "key", "update_postimage", "queued", "copying", "comparing", "behind"],
 };
 
@@ -98,6 +104,9 @@ export function bound(state, name) {
 }
 
 export const textInput = (attributes) => html("input", { autocomplete: "off", spellcheck: false, ...attributes });
+
+export const filterInput = (search, placeholder) =>
+  html("input", { type: "search", placeholder, "aria-label": "Filter tables", ...bound(search, "text") });
 
 /** Its pattern keeps a pasted URL or secret from being sent. */
 export const referenceInput = (attributes) =>

@@ -91,7 +91,8 @@ export function maskCard(choices, tables) {
     const select = (label, name, options) => html("select", { required: true, "aria-label": label, ...bound(row, name) }, options);
     const own = tables.find((table) => table.source === row.source);
     const sources = selected.map((table) => option(table.source));
-    const isFree = (name) => !choices.masks.some((other) => other !== row && other.source === row.source && other.column === name);
+    const others = choices.masks.filter((other) => other !== row && other.source === row.source);
+    const isFree = (name) => !others.some(({ column }) => column === name);
     return html(
       "div",
       { key: row, class: "body inline-fields" },

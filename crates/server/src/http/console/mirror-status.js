@@ -1,6 +1,6 @@
 // The stored state of a mirror's source tables.
 
-import { badge, bound, card, copyable, empty, grid, html, muted } from "./elements.js";
+import { badge, card, copyable, empty, filterInput, grid, html, muted } from "./elements.js";
 import { ago, bytes, count, duration, plural, timestamp } from "./format.js";
 import { addTableControl, sourceButtons } from "./mirror-actions.js";
 import { tableLink } from "./problems.js";
@@ -98,7 +98,7 @@ export function sourceCard() {
   const addTable = addTableControl();
 
   return (pipeline, sources, context) => {
-    const filter = html("input", { type: "search", placeholder: "Name or state", "aria-label": "Filter tables", ...bound(search, "text") });
+    const filter = filterInput(search, "Name or state");
     const text = (row) => `${row.source} ${row.table} ${stateName(stateOf(row))}`.toLowerCase();
     const matching = rowsOf(pipeline, sources).filter((row) => text(row).includes(search.text.toLowerCase()));
     const more = matching.length - ROWS_MAX;

@@ -46,7 +46,9 @@ function preflightCard(result, { exclude }) {
     ["Reason", (step) => step.reason, "prose"],
   ];
   const isPartial = notes.some(({ action }) => ["skip", "fail"].includes(action));
-  const verdict = isPartial ? "The mirror can start, but without some tables." : "The database's settings and grants allow this mirror.";
+  const verdict = isPartial
+    ? "The mirror can start, but without some tables."
+    : "The database's settings and grants allow this mirror.";
   const body = html("div", { class: "body" }, obstacle ? [failure(obstacle), fix] : verdict);
   const condition = obstacle ? "not ready" : isPartial ? "incomplete" : "ready";
   return card(["Preflight", badge(condition)], null, body, notes.length > 0 && grid(columns, notes));
@@ -112,7 +114,11 @@ export function mirrorPage() {
     const preflight = error ? failure(error) : result && preflightCard(result, JSON.parse(body));
     const isReady = isCurrent && result?.obstacle === null;
     const status = activity ?? (isCurrent && result ? outcomeText(result) : "Check the database before starting.");
-    const startButton = html("button", { class: "primary", type: "button", disabled: !isReady || activity !== null, click: start }, "Start mirror");
+    const isBusy = activity !== null;
+    const buttons = [
+      html("button", { class: "action", "aria-disabled": isBusy }, "Check"),
+      html("button", { class: "primary", type: "button", disabled: !isReady || isBusy, click: start }, "Start mirror"),
+    ];
     return html(
       "form",
       { submit: check },
@@ -120,7 +126,7 @@ export function mirrorPage() {
       tables.length > 0 && [tableCard(choices, tables), maskCard(choices, tables), settingCard(choices, is_postgres)],
       html("div", { "aria-live": "polite", class: !isCurrent && "outdated", inert: !isCurrent }, preflight),
       isReady && html("details", { class: "card" }, html("summary", {}, "Pipeline file"), html("pre", {}, result.file)),
-      html("div", { class: "actions" }, muted(status), html("button", { class: "action", "aria-disabled": activity !== null }, "Check"), startButton),
+      html("div", { class: "actions" }, muted(status), buttons),
     );
   }
 

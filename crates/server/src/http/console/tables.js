@@ -4,12 +4,12 @@ import { get } from "./api.js";
 import { activityCharts, eventRate, lagCharts, sparkline, throughput, timeRange } from "./charts.js";
 import {
   badge,
-  bound,
   card,
   code,
   copyable,
   empty,
   failure,
+  filterInput,
   grid,
   heading,
   href,
@@ -76,7 +76,7 @@ function tableGrid(tables, range, now, session) {
     ["Retained", ofRows((table) => bytes(table.storage?.retained_bytes)), "number"],
     ["Lag", ofRows(lagOf), "number"],
     ["Last batch", ofRows((table) => [ago(table.last_batch_ms, now), lastRefresh(table)])],
-    ["Pipeline", (table) => pipelinesOf(table, session), "name"],
+    ["Pipeline", (table) => pipelinesOf(table, session), "name short"],
     ["Throughput", ofRows((table) => sparkline(throughput([table], range)))],
     ["Rejects", ofRows(rejectCount), "number"],
     ["Version", (table) => count(table.version), "number"],
@@ -94,7 +94,7 @@ export function tablesPage() {
     const { problems, session } = context;
     const tables = all.filter((table) => table.name.toLowerCase().includes(search.text.toLowerCase()));
     const range = timeRange(tables, now_ms);
-    const filter = html("input", { type: "search", placeholder: "Filter tables", "aria-label": "Filter tables", ...bound(search, "text") });
+    const filter = filterInput(search, "Filter tables");
     const create = [" Create one with ", code("tidegate table create"), ", or ", link("mirror a database", "mirror"), "."];
     const none = empty("No tables to show.", session.is_admin && create);
     const more = problems.length - PROBLEMS_MAX;
@@ -185,7 +185,9 @@ async function rejectsTab({ table, rejects_retention_ms: retention }) {
   if (result.rows.length === 0) return card("Quarantined events", null, empty("No events are quarantined."));
   const expiry = retention === null ? "They never expire." : `Each expires ${duration(retention / 1000)} after it arrived.`;
   const advice = `${expiry} Correct their cause, for example a column's type, and then apply them again:`;
-  const note = result.is_truncated ? `the latest ${count(result.rows.length)} of ${count(table.rejects)}` : `${rowCount(result)}, latest first`;
+  const note = result.is_truncated
+    ? `the latest ${count(result.rows.length)} of ${count(table.rejects)}`
+    : `${rowCount(result)}, latest first`;
   const steps = html("div", { class: "body" }, advice, copyable(`tidegate rejects replay ${table.name}`));
   return card("Quarantined events", note, steps, rejectList(result));
 }
