@@ -197,6 +197,17 @@ class Bench:
                 yield "beside a stream, `GetRows`", keys, self.beside_stream(get_rows, keys)
 
 
+def summary(tables: dict[str, dict[tuple[str, int], Figures]]) -> str:
+    """The CPU time and latency of each lookup on each table. One method suffices to compare fresh and aged tables."""
+    header = ["Lookup", "Keys", *(title for name in tables for title in (f"CPU ms, {name} rows", "p99 ms"))]
+    rows = [
+        [*case, *(cell for cases in tables.values() for cell in (cases[case].cpu_ms, cases[case].p99_ms))]
+        for case in next(iter(tables.values()))
+        if not case[0].startswith("fresh") or "GetRows" in case[0]
+    ]
+    return table(header, rows)
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--bin", type=Path, required=True, help="the tidegate binary")
@@ -209,7 +220,7 @@ def main() -> None:
     sys.path[:0] = [str(TESTS / "e2e"), str(TESTS / "e2e/postgres")]
     isolate_environment()
 
-    lines = []
+    tables: dict[str, dict[tuple[str, int], Figures]] = {}
     for width, rows, layout in [("narrow", options.rows, None), ("wide", options.rows // 10, "plain")]:
         if options.only not in (None, width):
             continue
@@ -220,10 +231,12 @@ def main() -> None:
             cluster = LocalCluster(options.bin.absolute(), store, directory, options.workers, {})
             with cluster.running(directory / "nodes.log"):
                 for case, keys, figures in Bench(cluster, shape, directory, options.seconds).measure():
-                    lines.append([f"{rows:,} {width}", case, keys, *figures.cells()])
-                    print(*lines[-1], flush=True)
+                    tables.setdefault(f"{rows:,} {width}", {})[case, keys] = figures
+                    print(width, case, keys, *figures.cells(), flush=True)
     header = ["Rows", "Lookup", "Keys", "CPU ms", "p99 ms", "Store requests", "CPU of the coordinator and each worker"]
-    publish("lookups", table(header, lines), options.bin, options.record)
+    lines = [[name, *case, *figures.cells()] for name, cases in tables.items() for case, figures in cases.items()]
+    print(table(header, lines))
+    publish("lookups", summary(tables), options.bin, options.record)
 
 
 if __name__ == "__main__":

@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import Any
 
 from harness.mirror_tools import PEER_COPY, prepare
-from harness.report import add_record_option, publish, table
+from harness.report import add_record_option, publish, shown, table
 
 TABLES = ["accounts", "tellers", "branches", "history"]
 SCHEMA = """
@@ -57,6 +57,11 @@ class Cost:
     peak_mib: int | None
 
 
+def phase_row(database: str, phase: str, own: Cost, peer: Cost, tool: Cost | None = None) -> list[object]:
+    cells = [f"{shown(cost.cpu)} ({shown(cost.server_cpu)})" if cost else None for cost in (own, peer, tool)]
+    return [f"{database}, {phase}", *cells, own.peak_mib, peer.peak_mib]
+
+
 class Source:
     """A server on loopback with the database `shop`."""
 
@@ -85,15 +90,15 @@ class Source:
         is_known = usage.ru_maxrss > resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
         return Cost(usage.ru_utime + usage.ru_stime, self.cpu() - before, usage.ru_maxrss >> 10 if is_known else None)
 
-    def export(self) -> tuple[str, list[str]]:
-        """The name and command of a plain export."""
+    def export(self) -> list[str]:
+        """The command of a plain export."""
         raise NotImplementedError
 
     def mark_log(self) -> None:
         raise NotImplementedError
 
-    def read_log(self, directory: Path) -> tuple[str, list[str]]:
-        """The name and command of a tool that reads the log since `mark_log`."""
+    def read_log(self, directory: Path) -> list[str]:
+        """The command of a tool that reads the log since `mark_log`."""
         raise NotImplementedError
 
 
@@ -113,17 +118,16 @@ class Postgres(Source):
             END $$;
             VACUUM ANALYZE""")
 
-    def export(self) -> tuple[str, list[str]]:
-        return "binary `COPY`", self.server.command("psql", "-Xc", "COPY accounts TO STDOUT (FORMAT binary)", self.url)
+    def export(self) -> list[str]:
+        return list(self.server.command("psql", "-Xc", "COPY accounts TO STDOUT (FORMAT binary)", self.url))
 
     def mark_log(self) -> None:
         self.sql("CREATE PUBLICATION own FOR ALL TABLES; SELECT pg_create_logical_replication_slot('own', 'pgoutput')")
 
-    def read_log(self, directory: Path) -> tuple[str, list[str]]:
+    def read_log(self, directory: Path) -> list[str]:
         options = ["-o", "proto_version=1", "-o", "publication_names=own", "-F", "0", "-f", directory / "log"]
         end = self.sql("CHECKPOINT; SELECT pg_current_wal_lsn()")
-        command = self.server.command("pg_recvlogical", "-d", self.url, "-S", "own", "--start", "-E", end, *options)
-        return "`pg_recvlogical`", command
+        return list(self.server.command("pg_recvlogical", "-d", self.url, "-S", "own", "--start", "-E", end, *options))
 
 
 class Mysql(Source):
@@ -147,15 +151,15 @@ class Mysql(Source):
         address = ["--no-defaults", "-h127.0.0.1", f"-P{self.server.port}", "-uroot", "--ssl-mode=DISABLED"]
         return [str(self.server.client.with_name(program)), *address, *map(str, arguments)]
 
-    def export(self) -> tuple[str, list[str]]:
-        return "`mysql --quick`", self.client("mysql", "--quick", "-e", "SELECT * FROM accounts", "shop")
+    def export(self) -> list[str]:
+        return self.client("mysql", "--quick", "-e", "SELECT * FROM accounts", "shop")
 
     def mark_log(self) -> None:
         self.sql("FLUSH BINARY LOGS")
 
-    def read_log(self, directory: Path) -> tuple[str, list[str]]:
+    def read_log(self, directory: Path) -> list[str]:
         file = self.sql("SHOW BINARY LOG STATUS").split()[0]
-        return "`mysqlbinlog --raw`", self.client("mysqlbinlog", "-R", "--raw", f"--result-file={directory}/", file)
+        return self.client("mysqlbinlog", "-R", "--raw", f"--result-file={directory}/", file)
 
 
 class Bench:
@@ -179,38 +183,28 @@ class Bench:
     def throughput(self, transactions: int, peer_target: str) -> list[list[object]]:
         source, once = self.source, [*self.pipeline(), "--once"]
         peer_log = [sys.executable, "-c", PEER_LOG, source.url, peer_target]
-        name, command = source.export()
-        copy = {name: source.measure(command), "Tidegate": source.measure(once)}
-        peer_copy = [sys.executable, "-c", PEER_COPY, source.url, self.directory / "peer", "accounts"]
-        copy["apitap and delta-rs, without keys"] = source.measure(peer_copy)
+        export, copy = source.measure(source.export()), source.measure(once)
+        peer_copy = source.measure([sys.executable, "-c", PEER_COPY, source.url, self.directory / "peer", "accounts"])
         source.measure(peer_log)
         source.mark_log()
         source.sql(f"CALL work(1, {transactions}, 0)")
-        name, command = source.read_log(self.directory)
-        backlog = {name: source.measure(command), "Tidegate": source.measure(once)}
-        backlog["apitap, without its target's work"] = source.measure(peer_log)
+        log, backlog = source.measure(source.read_log(self.directory)), source.measure(once)
+        peer_backlog = source.measure(peer_log)
         self.check()
         return [
-            [source.name, phase, tool, cost.cpu, cost.server_cpu, cost.peak_mib]
-            for phase, costs in [("copy", copy), ("backlog", backlog)]
-            for tool, cost in costs.items()
+            phase_row(source.name, "copy", copy, peer_copy, export),
+            phase_row(source.name, "backlog", backlog, peer_backlog, log),
         ]
 
     def wide_copy(self, rows: int) -> list[list[object]]:
         """Copies a new wide table with UUID keys."""
         source, name = self.source, f"wide_{rows}"
         source.sql(WIDE.format(name=name, key_type=source.uuid_type, key=source.uuid, rows=rows))
-        peer_copy = [sys.executable, "-c", PEER_COPY, source.url, self.directory / name, name]
-        costs = {
-            "Tidegate": source.measure(
-                [*self.tidegate, "mirror", self.url, "--name", name, "--tables", name, "--once"]
-            ),
-            "apitap and delta-rs, without keys": source.measure(peer_copy),
-        }
+        own = source.measure([*self.tidegate, "mirror", self.url, "--name", name, "--tables", name, "--once"])
+        peer = source.measure([sys.executable, "-c", PEER_COPY, source.url, self.directory / name, name])
         if self.json("table", "describe", f"{name}.{name}")[0]["rows"] != rows:
             sys.exit(f"expected {rows} rows in {name}")
-        phase = f"wide copy, {rows:,} rows"
-        return [[source.name, phase, tool, cost.cpu, cost.server_cpu, cost.peak_mib] for tool, cost in costs.items()]
+        return [phase_row(source.name, "wide copy", own, peer)]
 
     def freshness(self, first: int, count: int) -> list[object]:
         """Seconds from each commit in the database to the commit of its row in the table."""
@@ -259,7 +253,8 @@ def main() -> None:
             delays.append(bench.freshness(transactions + 1, 5_000))
             costs += bench.wide_copy(options.rows)
     size = f"{options.rows:,} rows are copied, and the backlog has {4 * transactions:,} changes."
-    cost_table = table(["Database", "Phase", "Tool", "CPU (s)", "Source's CPU (s)", "Peak (MiB)"], costs)
+    header = ["CPU seconds (and the source's)", "Tidegate", "apitap", "The database's tool"]
+    cost_table = table([*header, "Tidegate's peak MiB", "apitap's"], costs)
     delay_table = table(["Database", "Commit to commit, p50 (s)", "p99 (s)"], delays)
     publish("mirror", f"{size}\n\n{cost_table}\n\n{delay_table}", Path(options.bin), options.record)
 

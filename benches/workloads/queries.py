@@ -137,7 +137,7 @@ def summarized(times: dict[str, CpuTimes]) -> dict[str, CpuTimes]:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--bin", type=Path, required=True, help="the tidegate binary")
-    parser.add_argument("--scales", type=float, nargs="+", default=[0.01, 1], help="1 has 8.7 million rows")
+    parser.add_argument("--scales", type=float, nargs="+", default=[1], help="1 has 8.7 million rows")
     parser.add_argument("--only", default="", help="a part of the names of the statements to run")
     add_record_option(parser)
     options = parser.parse_args()
@@ -145,9 +145,9 @@ def main() -> None:
     results = [summarized(measure(options.bin, scale, options.only)) for scale in options.scales]
     header = ["CPU seconds"]
     for scale in options.scales:
-        header += [f"Scale {scale:g}", "DuckDB", "Ratio"]
+        header += [f"Scale {scale:g}", "DuckDB"]
     rows = [
-        [name, *(cell for times in results for cell in (times[name].own, times[name].peer, times[name].ratio))]
+        [name, *(cell for times in results for cell in (times[name].own, times[name].peer))]
         for name in results[0]
     ]
     publish("queries", table(header, rows), options.bin, options.record)

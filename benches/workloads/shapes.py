@@ -137,13 +137,9 @@ def comparison(rows: int, results: dict[str, Result]) -> str:
         others = [(seconds, NAMES[name]) for name in ("duckdb", "sail") if (seconds := result.of(name))]
         faster = "{} ({})".format(*map(shown, min(others))) if others else None
         peak = round(result.peak_mib) or None
-        lines.append([WORKLOADS[key].title, own, reference, ratio(own, reference), faster, peak])
-    header = ["Tidegate", "delta-rs", "Tidegate / delta-rs", "Faster of DuckDB and Sail", "Tidegate's peak MiB"]
-    text = table([f"CPU seconds on {rows:,} rows", *header], lines)
-    times = [results.get(key, Result()).of("tidegate") for key in ("bulk_debezium", "bulk_parquet")]
-    if slowdown := ratio(*times):
-        text += f"\n\nDebezium JSON takes Tidegate {slowdown:.2f} times the CPU time of the same changes from Parquet."
-    return text
+        lines.append([WORKLOADS[key].title, own, reference, faster, peak])
+    header = ["Tidegate", "delta-rs", "Faster of DuckDB and Sail", "Tidegate's peak MiB"]
+    return table([f"CPU seconds on {rows:,} rows", *header], lines)
 
 
 def growth(sizes: dict[int, dict[str, Result]]) -> str:

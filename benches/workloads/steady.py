@@ -24,7 +24,7 @@ from harness.report import DOCS, add_record_option, publish, shown
 from harness.steady.lookups import CheckedLookups
 from harness.steady.meters import Costs
 from harness.steady.peers import DeltaRs, Paimon
-from harness.steady.report import Measurements, Sample, plot, progress, summary
+from harness.steady.report import Measurements, Sample, all_rows, main_rows, plot, progress, summary
 from harness.steady.stream import KEY_COLUMNS, LAYOUTS, Batch, Model, Shape, Stream
 from harness.steady.targets import ExistingCluster, LocalCluster, Target
 
@@ -364,7 +364,7 @@ def open_target(options: argparse.Namespace, directory: Path, inputs: Path) -> I
 def save(results: Measurements, directory: Path, name: str) -> None:
     if len(results.samples) > 1:
         (directory / f"{name}.json").write_text(json.dumps(asdict(results), indent=1))
-        (directory / f"{name}.md").write_text(f"{summary(results)}\n")
+        (directory / f"{name}.md").write_text(f"{summary(results, all_rows(results))}\n")
         (directory / f"{name}.svg").write_text(plot(results))
         print(f"The figures, samples and plot are in {directory}", flush=True)
 
@@ -395,7 +395,7 @@ def main() -> None:
             sys.exit(f"loaded files remain after {options.batches} batches; raise --batches")
         for peer in peers:
             results.notes.append(peer.measure(test.shape, len(test.acknowledged)))
-    text = summary(results)
+    text = summary(results, main_rows(results) if options.record else all_rows(results))
     if options.record:
         (DOCS / f"images/{options.name}.svg").write_text(plot(results))
         text += f"\n\n![Costs of the stream over time](images/{options.name}.svg)"

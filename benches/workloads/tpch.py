@@ -5,14 +5,12 @@ import tempfile
 from pathlib import Path
 
 from harness.orders import Tidegate
-from harness.report import DOCS, add_record_option, machine, publish, record_section, shown, table
+from harness.overview import BATCH, COPY, QUERIES
+from harness.report import add_record_option, publish, shown, table
 from harness.tpch.data import generate
 from harness.tpch.lakes import BATCHES, Comparison, Lakes
 from harness.tpch.mirror import MirrorRuns, measure_mirror
 
-COPY = "Copy from PostgreSQL"
-BATCH = "A batch that changes 0.1% of the orders"
-QUERIES = "DuckDB's 22 queries"
 QUERIES_AFTER_BATCHES = f"DuckDB's 22 queries after {BATCHES} batches"
 
 
@@ -28,31 +26,17 @@ def measure_lakes(lakes: Lakes) -> dict[str, Comparison]:
     results = {}
     for title, step in steps.items():
         result = results[title] = step()
-        print(f"{title}: Tidegate {shown(result.own)}, delta-rs {shown(result.peer)}", flush=True)
+        print(f"{title}: Tidegate {shown(result.own)}, delta-rs {shown(result.peer)}, {result.ratio:.2f}", flush=True)
     return results
 
 
 def report(scale: float, results: dict[str, Comparison], mirror: MirrorRuns) -> str:
-    costs = [[title, result.own, result.peer, result.ratio] for title, result in results.items()]
+    costs = [[title, result.own, result.peer] for title, result in results.items()]
     runs = {"Tidegate's copy": mirror.copy, "apitap's copy": mirror.peer_copy, "Tidegate's backlog": mirror.backlog}
-    rates = [[title, run.rows, run.rate, run.rows / run.cpu_seconds] for title, run in runs.items()]
-    cost_table = table([f"CPU seconds at scale {scale:g}", "Tidegate", "delta-rs", "Tidegate / delta-rs"], costs)
-    rate_table = table(["From PostgreSQL", "Rows", "Rows a second", "Rows a CPU second"], rates)
+    rates = [[title, run.rows, run.rate] for title, run in runs.items()]
+    cost_table = table([f"CPU seconds at scale {scale:g}", "Tidegate", "delta-rs"], costs)
+    rate_table = table(["From PostgreSQL", "Rows", "Rows a second"], rates)
     return f"{cost_table}\n\n{rate_table}"
-
-
-def headline(scale: float, results: dict[str, Comparison], mirror: MirrorRuns) -> str:
-    return "\n".join([
-        f"On TPC-H at scale {scale:g}, with {machine()}:\n",
-        f"- A small batch takes **{results[BATCH].ratio:.1%} of the CPU time** of a `MERGE` in delta-rs,"
-        " the Rust library for Delta Lake.",
-        f"- A PostgreSQL mirror copies **{round(mirror.copy.rate, -3):,.0f} rows a second**, and applies a backlog at"
-        f" **{round(mirror.backlog.rate, -3):,.0f} changes a second**.",
-        f"  The copy takes {results[COPY].ratio:.1f} times the CPU time of apitap, a database extraction library,"
-        " writing through delta-rs.",
-        f"- DuckDB's queries take {results[QUERIES].ratio:.2f} times the CPU time that they take on delta-rs's tables,"
-        f" and {results[QUERIES_AFTER_BATCHES].ratio:.2f} times after {BATCHES} batches.",
-    ])
 
 
 def main() -> None:
@@ -70,8 +54,6 @@ def main() -> None:
             mirror = measure_mirror(Tidegate(options.bin, Path(scratch)), database)
     results = {COPY: Comparison(mirror.copy.cpu_seconds, mirror.peer_copy.cpu_seconds)} | results
     publish("tpch", report(options.scale, results, mirror), options.bin, options.record)
-    if options.record:
-        record_section(DOCS.parent / "README.md", "headline", headline(options.scale, results, mirror))
 
 
 if __name__ == "__main__":

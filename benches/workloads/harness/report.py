@@ -1,4 +1,7 @@
-"""Results as Markdown tables, which `--record` also stores in docs/benchmarks.md."""
+"""Results as Markdown tables, which `--record` also stores in docs/benchmarks.md.
+
+After an edit of that page by hand, `python -m harness.report` in benches/workloads updates the derived figures.
+"""
 
 import argparse
 import math
@@ -8,6 +11,8 @@ import re
 from collections.abc import Iterable, Mapping, Sequence
 from html import escape
 from pathlib import Path
+
+from harness import overview
 
 DOCS = Path(__file__).resolve().parents[3] / "docs"
 COLORS = ["#0b6e99", "#9aa5ad"]
@@ -50,6 +55,14 @@ def publish(name: str, text: str, binary: Path, record: bool) -> None:
     print(f"\n{text}\n", flush=True)
     if record:
         record_section(DOCS / "benchmarks.md", name, text)
+        record_overview()
+
+
+def record_overview() -> None:
+    page = DOCS / "benchmarks.md"
+    text = page.read_text()
+    record_section(page, "results", table(*overview.results(text)))
+    record_section(DOCS.parent / "README.md", "headline", overview.headline(text))
 
 
 def record_section(page: Path, name: str, text: str) -> None:
@@ -77,3 +90,7 @@ def record_chart(title: str, groups: Mapping[str, Mapping[str, float]]) -> None:
     size = f'width="{LABEL_WIDTH + BAR_WIDTH + 70}" height="{y + 16}"'
     head = f'<svg xmlns="http://www.w3.org/2000/svg" {size} font-family="sans-serif" font-size="13">'
     (DOCS / "images/benchmarks.svg").write_text("\n".join([head, f'<rect {size} fill="white"/>', *parts, "</svg>\n"]))
+
+
+if __name__ == "__main__":
+    record_overview()

@@ -14,6 +14,8 @@ from harness.steady.stream import Shape
 
 COLORS = ["#0b6e99", "#e08a00", "#2e9e5b", "#c8402f", "#8659b5", "#7a5c47", "#d36bb0", "#7d8890"]
 PANEL_WIDTH, PANEL_HEIGHT, PLOT_WIDTH, PLOT_HEIGHT = 480, 215, 290, 135
+CPU, BYTES, LATENCY = "CPU µs per change", "Bytes written per change", "Median elapsed seconds of a batch"
+RATE, MEMORY = "Changes a second", "Peak MiB of a process"
 
 
 @dataclass
@@ -75,7 +77,7 @@ def most_files(run: Measurements) -> list[int]:
     return [int(files.max()) for files in quarters if len(files)]
 
 
-def summary(run: Measurements) -> str:
+def all_rows(run: Measurements) -> list[list[object]]:
     shape = run.shape
     last = run.samples[-1]
     costs = last.costs
@@ -84,19 +86,15 @@ def summary(run: Measurements) -> str:
     median, p95, longest = np.percentile(run.latencies, [50, 95, 100])
     thousands = changes / 1000
     rows: list[list[object]] = [
-        ["CPU µs per change", total(costs.cpu_seconds, changes / 1e6), listed(shares, "%")],
-        [
-            "Bytes written per change",
-            total(costs.written_bytes, changes),
-            listed(divided(costs.written_bytes, changes)),
-        ],
+        [CPU, total(costs.cpu_seconds, changes / 1e6), listed(shares, "%")],
+        [BYTES, total(costs.written_bytes, changes), listed(divided(costs.written_bytes, changes))],
         ["The same in stored rows", total(costs.written_bytes, changes * run.row_bytes), ""],
         ["Requests per 1,000 changes", total(costs.requests, thousands), ""],
         ["Requests per batch", total(costs.requests, last.batches), listed(divided(costs.requests, last.batches))],
         ["Log bytes per batch", divided(costs.written_bytes, last.batches).get("log", "not measured"), ""],
-        ["Median elapsed seconds of a batch", median, f"p95 {shown(p95)}, maximum {shown(longest)}"],
-        ["Changes a second", changes / last.seconds, ""],
-        ["Peak MiB of a process", max(costs.peak_mib.values(), default="not measured"), listed(costs.peak_mib)],
+        [LATENCY, median, f"p95 {shown(p95)}, maximum {shown(longest)}"],
+        [RATE, changes / last.seconds, ""],
+        [MEMORY, max(costs.peak_mib.values(), default="not measured"), listed(costs.peak_mib)],
         ["Live files at the end", last.files, f"{last.dead_fraction:.1%} dead rows"],
         ["Most live files in each quarter of the stream", ", ".join(f"{most:,}" for most in most_files(run)), ""],
         ["Key ranges at the end", last.ranges, ""],
@@ -109,6 +107,23 @@ def summary(run: Measurements) -> str:
     if last.rewritten is not None:
         rows.append(["Loaded files that were rewritten", f"{last.rewritten:.0%}", ""])
         rows.append(["Peak GB in the lake", max(sample.lake_bytes or 0 for sample in run.samples) / 1e9, ""])
+    return rows
+
+
+def main_rows(run: Measurements) -> list[list[object]]:
+    """The five rows that docs/benchmarks.md shows, without the figures of each node."""
+    heap = run.samples[-1].costs.peak_heap_mib
+    details = {CPU: "", MEMORY: f"{shown(max(heap.values()))} without mapped files" if heap else ""}
+    return [
+        [measure, value, details.get(str(measure), detail)]
+        for measure, value, detail in all_rows(run)
+        if measure in (CPU, BYTES, LATENCY, RATE, MEMORY)
+    ]
+
+
+def summary(run: Measurements, rows: Sequence[Sequence[object]]) -> str:
+    shape = run.shape
+    last = run.samples[-1]
     skew = f"{shape.recent:.0%} of them in the latest 1% of the keys" if shape.recent else "spread uniformly"
     if shape.facts:
         skew = f"mostly of recent days, on a {shape.facts} fact table"
