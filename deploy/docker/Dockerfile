@@ -1,4 +1,4 @@
-# From the repository root: docker build -f deploy/docker/Dockerfile -t tidegate:0.7.0 .
+# From the repository root: docker build -f deploy/docker/Dockerfile -t tidegate:0.8.0 .
 FROM rust:1.100.1-bookworm AS build
 WORKDIR /src
 COPY . .

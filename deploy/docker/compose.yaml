@@ -1,12 +1,12 @@
 # Three metadata nodes and two compute nodes on one host, with TLS and authentication. From the repository root:
 #
 #   deploy/credentials deploy/docker/credentials meta-1 meta-2 meta-3 worker-1 worker-2
-#   docker build -f deploy/docker/Dockerfile -t tidegate:0.7.0 .
+#   docker build -f deploy/docker/Dockerfile -t tidegate:0.8.0 .
 #   docker compose -f deploy/docker/compose.yaml up --wait
 name: tidegate
 
 x-node: &node
-  image: tidegate:0.7.0
+  image: tidegate:0.8.0
   pull_policy: never
   restart: unless-stopped
   stop_grace_period: 15s

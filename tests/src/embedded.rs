@@ -14,7 +14,7 @@ use tidegate_cluster::{LocalWorkers, Workers};
 use tidegate_query::{ChangesStart, FeedBounds, ReadOptions, Rows, stream_changes};
 use tidegate_server::config::Stores;
 use tidegate_server::{
-    ApplyOptions, ConflictCounts, Embedded, OpenOptions, Reader, RemoteStores, SourceArgument,
+    ApplyOptions, ConflictCounts, OpenOptions, Reader, RemoteStores, SourceArgument, TableEngine,
 };
 use tokio::runtime::{Builder, Runtime};
 
@@ -24,7 +24,7 @@ use crate::harness::{Answer, EventFile, FeedRequest, Harness, Refusal};
 #[derive(Debug)]
 pub struct InProcess {
     // Dropped in this order: the directory goes last.
-    embedded: Embedded,
+    embedded: TableEngine,
     runtime: Runtime,
     clock: Arc<SetClock>,
     scratch: TempDir,
@@ -132,7 +132,7 @@ impl InProcess {
             clock: shared,
             ..options(&data)?
         };
-        let embedded = runtime.block_on(Embedded::open(&data, options))?;
+        let embedded = runtime.block_on(TableEngine::open(&data, options))?;
         Ok(Self {
             embedded,
             runtime,

@@ -1,4 +1,7 @@
-//! What the readers of PostgreSQL and MySQL share.
+//! How a database's rows and log become change events, as far as that is the same in PostgreSQL and MySQL.
+//!
+//! The crates `postgres` and `mysql` add the protocols. This crate knows neither pipelines nor stored tables: `source-database`
+//! connects it to `stream`, which has those.
 //!
 //! - `connect` parses database URLs and opens sockets, SSH tunnels and TLS sessions.
 //! - `mirror` decides when to copy, compare and commit, and when the database may remove its log.

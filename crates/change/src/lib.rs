@@ -1,4 +1,7 @@
-//! The vocabulary of Tidegate: what every other crate speaks.
+//! The values that all other crates share: specs, keys, sequences, decoded events, results and errors.
+//!
+//! Despite its name, this crate neither reads nor applies a change. `capture` reads changes from a database, `stream` moves them
+//! from any source to their tables, and `merge` decides what they do to a row.
 //!
 //! - [`spec`]: the table spec that a user writes, its checks and its stored form.
 //! - [`types`]: Delta type names and the Arrow types that stand for them in memory.

@@ -10,7 +10,7 @@ use tidegate_client::{Client, ClientOptions, TlsOptions, Token};
 use tidegate_query::output::{Output, OutputFormat};
 use tidegate_server::config::Bytes;
 use tidegate_server::memory::MemorySettings;
-use tidegate_server::{Config, Embedded, LocalSocket, OpenOptions, Reader, RemoteStores};
+use tidegate_server::{Config, LocalSocket, OpenOptions, Reader, RemoteStores, TableEngine};
 
 use crate::arguments::GlobalOptions;
 use crate::backend::{Backend, Local, Remote};
@@ -163,8 +163,8 @@ impl Context {
     }
 
     /// Opens the directory for writing and takes its lock.
-    pub(crate) async fn writer(&self) -> Result<Embedded> {
-        let opened = Embedded::open(&self.local, self.open_options()).await;
+    pub(crate) async fn writer(&self) -> Result<TableEngine> {
+        let opened = TableEngine::open(&self.local, self.open_options()).await;
         let tables = opened.map_err(|error| {
             if error.code() != Code::DirectoryHeld || LocalSocket::find(&self.local).is_none() {
                 return error;

@@ -99,6 +99,7 @@ fn dispatch(context: &Context, command: Command) -> Result<Served> {
             Command::Batch(noun) => commands::batch::run(context, noun).await,
             Command::Job(noun) => commands::job::run(context, noun).await,
             Command::Cluster(noun) => commands::cluster::run(context, noun).await,
+            Command::Upgrade(arguments) => Box::pin(edition::upgrade(context, arguments)).await,
             Command::Config(noun) => commands::config::run(context, noun),
             Command::Token(arguments) => commands::token::run(context, arguments),
             Command::Completions(arguments) => commands::completions::run(context, &arguments),

@@ -1,6 +1,6 @@
 //! The tables of a data directory, as a library. Embedded mode and a node both run this coordinator and log.
 //!
-//! - [`Embedded`] is the writer, and locks the directory while it exists. Pipelines write through a [`Sink`].
+//! - [`TableEngine`] is the writer, and locks the directory while it exists. Pipelines write through a [`Sink`].
 //! - [`Reader`] finds tables in the catalog file, and takes no lock.
 //! - [`SourceArgument`] and [`ApplyOptions`] describe a batch.
 //!
@@ -50,7 +50,7 @@ pub use embedded::recovery::RecoveredTable;
 pub use embedded::sink::{Sink, TableBatch};
 pub use embedded::upkeep::VerifyOptions;
 pub use embedded::upkeep::optimize::Optimized;
-pub use embedded::{Embedded, OpenOptions, statements};
+pub use embedded::{OpenOptions, TableEngine, statements};
 pub use export::{Exported, export};
 pub use input::FileSelection;
 pub use input::source::{LocalFile, LocalInput, LocalStream, SourceArgument, local_files};

@@ -7,7 +7,7 @@ use tidegate_apply::erasure::Erasures;
 use tidegate_change::{Code, Result, TableVersion};
 
 use crate::access::{Caller, Permission};
-use crate::embedded::Embedded;
+use crate::embedded::TableEngine;
 use crate::embedded::checkpoints::FeedPosition;
 use crate::lineage::{Lineage, LineageEdge, changes_rows};
 use crate::reader::Reader;
@@ -134,7 +134,7 @@ impl Reader {
     }
 }
 
-impl Embedded {
+impl TableEngine {
     /// [`Reader::upstream`] with the positions of this node's pipelines.
     ///
     /// # Errors

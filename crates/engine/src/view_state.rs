@@ -5,7 +5,7 @@
 
 use tidegate_change::{Code, Digest, Result};
 
-use crate::embedded::Embedded;
+use crate::embedded::TableEngine;
 use crate::lineage::Lineage;
 pub use crate::lineage::STATE_PREFIX as PREFIX;
 
@@ -15,7 +15,7 @@ pub fn prefix_of(view: &str) -> String {
     format!("{PREFIX}{}.", &Digest::of(view.as_bytes()).to_hex()[..24])
 }
 
-impl Embedded {
+impl TableEngine {
     /// The state tables of a view, including those that an interrupted refresh has left.
     #[must_use]
     pub fn state_tables(&self, view: &str) -> Vec<String> {

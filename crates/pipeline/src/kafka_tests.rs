@@ -9,7 +9,7 @@ use rdkafka::mocking::MockCluster;
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer};
 use rdkafka::types::{RDKafkaApiKey, RDKafkaRespErr};
 use serde_json::json;
-use tidegate_engine::{Embedded, OpenOptions};
+use tidegate_engine::{OpenOptions, TableEngine};
 
 use crate::{Host, PipelineSpec, run_once};
 
@@ -52,7 +52,7 @@ async fn a_topic_without_a_leader_or_permission_stops_only_its_table() {
         cluster.create_topic(topic, 1, 1).unwrap();
     }
     let directory = tempfile::TempDir::new().unwrap();
-    let embedded = Box::pin(Embedded::open(directory.path(), OpenOptions::default())).await;
+    let embedded = Box::pin(TableEngine::open(directory.path(), OpenOptions::default())).await;
     let host = Host::embedded(Arc::new(embedded.unwrap()));
     let file = json!({
         "name": "p", "source": {"kafka": {"brokers": [address], "topics": ["a", "b"]}},

@@ -28,14 +28,16 @@ mod transport;
 
 pub use config::Config;
 pub use node::{HostedAccess, HostedNode, LocalSocket, Node, NodeEnd};
+pub use tidegate_cluster::format::PROTOCOL_MIN;
 pub use tidegate_cluster::grpc_methods;
 pub use tidegate_engine::export::export;
 pub use tidegate_engine::privacy::require_complete;
 pub use tidegate_engine::{
     ApplyOptions, BatchObserver, BatchPhase, BatchProgress, CatalogStatus, ConflictCounts,
-    Embedded, ErasureSearch, FileFormat, FileSelection, HistoryLine, IcebergStatus, KeyRangeInfo,
-    Lake, Limits, LocalFile, LocalInput, OpenOptions, Optimized, ProducerSequence, Reader,
+    ErasureSearch, FileFormat, FileSelection, HistoryLine, IcebergStatus, KeyRangeInfo, Lake,
+    Limits, LocalFile, LocalInput, OpenOptions, Optimized, ProducerSequence, Reader,
     RecoveredTable, RefreshMetrics, RemoteStores, Restored, SourceArgument, StorageMeter,
-    TableCheck, TableCondition, TableDescription, TableListing, VacuumReport, VerifyOptions,
-    iceberg_name, lineage, local_files, memory, open_ticket, stores, with_column_change,
+    TableCheck, TableCondition, TableDescription, TableEngine, TableListing, VacuumReport,
+    VerifyOptions, iceberg_name, lineage, local_files, memory, open_ticket, stores,
+    with_column_change,
 };

@@ -8,7 +8,7 @@ use futures::future::BoxFuture;
 use tidegate_change::{Code, Error, Result};
 use tidegate_cluster::metadata::Epoch;
 use tidegate_engine::statements::QueryFiles;
-use tidegate_engine::{Embedded, OpenOptions, Reader, RemoteStores};
+use tidegate_engine::{OpenOptions, Reader, RemoteStores, TableEngine};
 use tidegate_pipeline::ExternalTable;
 use tidegate_server::extension::NodeHandle;
 use tokio::sync::OnceCell;
@@ -19,7 +19,7 @@ pub(crate) trait Host: Debug + Send + Sync {
     /// Sees every acknowledged commit.
     fn reader(&self) -> BoxFuture<'_, Result<Reader>>;
 
-    fn writer(&self) -> BoxFuture<'_, Result<Arc<Embedded>>>;
+    fn writer(&self) -> BoxFuture<'_, Result<Arc<TableEngine>>>;
 
     /// The files at a path that a statement names.
     fn files<'a>(&'a self, path: &'a str) -> BoxFuture<'a, Result<QueryFiles>>;
@@ -42,7 +42,7 @@ pub(crate) trait Host: Debug + Send + Sync {
 pub(crate) struct Directory {
     pub(crate) path: PathBuf,
     pub(crate) options: OpenOptions,
-    pub(crate) writer: OnceCell<Arc<Embedded>>,
+    pub(crate) writer: OnceCell<Arc<TableEngine>>,
 }
 
 impl Host for Directory {
@@ -59,10 +59,10 @@ impl Host for Directory {
         })
     }
 
-    fn writer(&self) -> BoxFuture<'_, Result<Arc<Embedded>>> {
+    fn writer(&self) -> BoxFuture<'_, Result<Arc<TableEngine>>> {
         Box::pin(async move {
             let open = || async {
-                Embedded::open(&self.path, self.options.clone())
+                TableEngine::open(&self.path, self.options.clone())
                     .await
                     .map(Arc::new)
             };
@@ -88,7 +88,7 @@ impl Host for NodeHandle {
         Box::pin(async move { Self::reader(self).await })
     }
 
-    fn writer(&self) -> BoxFuture<'_, Result<Arc<Embedded>>> {
+    fn writer(&self) -> BoxFuture<'_, Result<Arc<TableEngine>>> {
         Box::pin(async move { Ok(Arc::clone(self.embedded())) })
     }
 
@@ -111,7 +111,7 @@ impl Host for tidegate_pipeline::Host {
         self.sink.tables().current_reader()
     }
 
-    fn writer(&self) -> BoxFuture<'_, Result<Arc<Embedded>>> {
+    fn writer(&self) -> BoxFuture<'_, Result<Arc<TableEngine>>> {
         Box::pin(async move { Ok(self.sink.shared_tables()) })
     }
 
@@ -142,7 +142,7 @@ impl Host for Reader {
         Box::pin(async move { Ok(self.clone()) })
     }
 
-    fn writer(&self) -> BoxFuture<'_, Result<Arc<Embedded>>> {
+    fn writer(&self) -> BoxFuture<'_, Result<Arc<TableEngine>>> {
         Box::pin(async move { Err(Error::internal("a transform cannot write")) })
     }
 
@@ -190,7 +190,7 @@ impl Host for DelegateHost {
         })
     }
 
-    fn writer(&self) -> BoxFuture<'_, Result<Arc<Embedded>>> {
+    fn writer(&self) -> BoxFuture<'_, Result<Arc<TableEngine>>> {
         self.node.writer()
     }
 

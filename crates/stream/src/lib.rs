@@ -1,4 +1,7 @@
-//! The core of a pipeline: what all sources share. It imports none of them.
+//! The part of a pipeline that is the same for Kafka, files, Delta tables and databases: its file, its progress and its commits.
+//!
+//! It knows tables and positions, but no source. Each `source-*` crate implements its [`source`] trait, and `pipeline` runs the
+//! result. What only databases share, such as copies and logs, is in `capture`.
 //!
 //! A module imports only those above it in this list:
 //!

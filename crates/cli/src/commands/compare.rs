@@ -13,7 +13,7 @@ use tidegate_client::flight::{ReadTicket, Ticket};
 use tidegate_query::Rows;
 use tidegate_query::compare::{Comparison, compare, live_filter};
 use tidegate_query::output::OutputFormat;
-use tidegate_server::{ApplyOptions, Embedded, OpenOptions, SourceArgument, open_ticket};
+use tidegate_server::{ApplyOptions, OpenOptions, SourceArgument, TableEngine, open_ticket};
 
 use crate::commands::scratch::Scratch;
 use crate::context::Context;
@@ -38,7 +38,7 @@ pub(crate) async fn run(
     let keys = &described.spec.spec.keys;
     let spec = dump_spec(&described.spec)?;
     let directory = Scratch::new()?;
-    let scratch = Embedded::open(
+    let scratch = TableEngine::open(
         directory.path(),
         OpenOptions {
             lake: None,
@@ -126,7 +126,7 @@ fn dump_spec(resolved: &ResolvedSpec) -> Result<TableSpec> {
 /// Loads the dump, and returns the names of the columns that it has.
 async fn load(
     context: &Context,
-    scratch: &Embedded,
+    scratch: &TableEngine,
     spec: &TableSpec,
     sources: &[String],
 ) -> Result<BTreeSet<String>> {
@@ -161,7 +161,7 @@ async fn load(
     Ok(present)
 }
 
-async fn read(scratch: &Embedded, spec: &TableSpec) -> Result<Rows> {
+async fn read(scratch: &TableEngine, spec: &TableSpec) -> Result<Rows> {
     let ticket = ReadTicket {
         table: spec.name.clone(),
         ..ReadTicket::default()

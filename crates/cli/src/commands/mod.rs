@@ -31,6 +31,8 @@ mod sources;
 pub(crate) mod sql;
 pub(crate) mod table;
 pub(crate) mod token;
+#[cfg(feature = "full")]
+pub(crate) mod upgrade;
 pub(crate) mod warnings;
 
 use std::ffi::OsString;

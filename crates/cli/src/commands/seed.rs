@@ -9,7 +9,7 @@ use crate::edition;
 
 /// Arguments of `table seed`.
 #[derive(Debug, Args)]
-pub(crate) struct Arguments {
+pub(crate) struct SeedArguments {
     /// Table name.
     table: String,
     /// The path or URL of a Delta table.
@@ -23,7 +23,7 @@ pub(crate) struct Arguments {
     name: String,
 }
 
-pub(crate) async fn run(context: &Context, arguments: &Arguments) -> Result<()> {
+pub(crate) async fn run(context: &Context, arguments: &SeedArguments) -> Result<()> {
     // The statement would create a missing table, without keys.
     context.backend().sources(&arguments.table).await?;
 

@@ -28,7 +28,7 @@ pub(crate) enum Noun {
     /// Create a table from a spec.
     Create(CreateArguments),
     /// Start a keyed table from the rows or row versions of a Delta table or a query.
-    Seed(seed::Arguments),
+    Seed(seed::SeedArguments),
     /// List the tables.
     List,
     /// Show a table's version, watermark, size, warnings and spec.

@@ -9,10 +9,11 @@ use tidegate_pipeline::Host;
 use tidegate_pipeline::derived::{ConsistentRead, Dependents, local_view_survey};
 use tidegate_query::Scan;
 use tidegate_server::extension::Install;
-use tidegate_server::{Embedded, OpenOptions, Reader};
+use tidegate_server::{OpenOptions, Reader, TableEngine};
 
 pub(crate) use tidegate_pipeline::derived::local_feed_position;
 
+pub(crate) use crate::commands::upgrade::{UpgradeArguments, run as upgrade};
 pub(crate) use crate::commands::pipeline::{
     Mirror, Noun as Pipeline, apply_feed, mirror, run as pipeline,
 };
@@ -46,7 +47,7 @@ pub(crate) fn with_hooks(options: OpenOptions) -> OpenOptions {
 }
 
 /// Checks that this build can write to a directory.
-pub(crate) fn check_writable(_: &Embedded) -> impl Future<Output = Result<()>> {
+pub(crate) fn check_writable(_: &TableEngine) -> impl Future<Output = Result<()>> {
     std::future::ready(Ok(()))
 }
 
@@ -64,7 +65,10 @@ pub(crate) fn view_survey(context: &Context, reader: Reader) -> ViewSurvey<'_> {
 }
 
 /// The warning for a batch that has changed a materialized view.
-pub(crate) async fn modification_warning(tables: Embedded, table: &str) -> Result<Option<Warning>> {
+pub(crate) async fn modification_warning(
+    tables: TableEngine,
+    table: &str,
+) -> Result<Option<Warning>> {
     Box::pin(tidegate_sql::modification_warning(
         &Host::embedded(tables.into()),
         table,
@@ -74,7 +78,7 @@ pub(crate) async fn modification_warning(tables: Embedded, table: &str) -> Resul
 
 /// What would break if a table were dropped.
 pub(crate) async fn dependents_warning(
-    tables: &Arc<Embedded>,
+    tables: &Arc<TableEngine>,
     table: &str,
 ) -> Result<Option<String>> {
     Ok(Dependents::load(&Host::embedded(Arc::clone(tables)))

@@ -13,7 +13,7 @@ use tidegate_engine::lineage::VIEW_DEFINITION;
 use tidegate_engine::views::ViewSurvey;
 use tidegate_query::{Rows, Scan};
 use tidegate_server::extension::Install;
-use tidegate_server::{Embedded, OpenOptions, Reader};
+use tidegate_server::{OpenOptions, Reader, TableEngine};
 
 use crate::arguments::Command;
 use crate::backend::ApplyRequest;
@@ -33,6 +33,7 @@ pub(crate) struct Unparsed {
 pub(crate) type Mirror = Unparsed;
 pub(crate) type Pipeline = Unparsed;
 pub(crate) type Sql = Unparsed;
+pub(crate) type UpgradeArguments = Unparsed;
 
 fn lacking(what: &str) -> Error {
     Error::new(Code::Unsupported, format!("{what} needs the full build, and this is the light one of `cargo demo`"))
@@ -52,6 +53,10 @@ pub(crate) fn admit(command: &Command) -> Result<()> {
         Command::Table(Noun::Hide(_)) => Err(lacking("`table hide`")),
         _ => Ok(()),
     }
+}
+
+pub(crate) fn upgrade(_: &Context, _: UpgradeArguments) -> Ready<Result<()>> {
+    refuse("`upgrade`")
 }
 
 pub(crate) fn mirror(_: &Context, _: Mirror) -> Ready<Result<()>> {
@@ -79,7 +84,7 @@ pub(crate) fn with_hooks(options: OpenOptions) -> OpenOptions {
 }
 
 /// A write must check what it does to pipelines and views, so a directory that has any is refused.
-pub(crate) async fn check_writable(tables: &Embedded) -> Result<()> {
+pub(crate) async fn check_writable(tables: &TableEngine) -> Result<()> {
     let (state, reader) = (tables.member().state(), tables.reader());
     if !state.pipelines.is_empty() {
         return Err(lacking("writing to a directory with pipelines"));
@@ -128,12 +133,12 @@ pub(crate) fn view_survey(context: &Context, reader: Reader) -> ViewSurvey<'_> {
 }
 
 /// [`check_writable`] has found no view.
-pub(crate) fn modification_warning(_: Embedded, _: &str) -> Ready<Result<Option<Warning>>> {
+pub(crate) fn modification_warning(_: TableEngine, _: &str) -> Ready<Result<Option<Warning>>> {
     ready(Ok(None))
 }
 
 /// [`check_writable`] has found no view and no pipeline.
-pub(crate) fn dependents_warning(_: &Arc<Embedded>, _: &str) -> Ready<Result<Option<String>>> {
+pub(crate) fn dependents_warning(_: &Arc<TableEngine>, _: &str) -> Ready<Result<Option<String>>> {
     ready(Ok(None))
 }
 

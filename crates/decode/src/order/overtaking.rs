@@ -37,14 +37,14 @@ const EDGE: usize = 1024;
 const REMEMBERED: usize = 128;
 const REMEMBERED_OF_PARTITION_MIN: usize = 8;
 
-type Date = [i64; 2];
+type StatementDate = [i64; 2];
 
 /// A change with its date.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct DatedChange {
     key: u64,
     position: u64,
-    date: Date,
+    date: StatementDate,
     /// Only for MongoDB, whose ids `1` and `1.0` are one key that can be in two partitions.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     partition: Option<i64>,
@@ -94,7 +94,7 @@ impl DatedChange {
 pub(super) struct DateFloor {
     stream: u64,
     offset: i64,
-    date: Date,
+    date: StatementDate,
 }
 
 /// The floors by partition and offset. Within a partition, their dates ascend.
@@ -139,13 +139,13 @@ impl DateFloors {
 
 /// What follows from the changes that were overtaken.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub(super) struct Misorders {
+pub(super) struct MisorderedChanges {
     pub(super) floors: Vec<DateFloor>,
     /// The first change that no floor can save.
     pub(super) first_lost: Option<FoundAt>,
 }
 
-impl Misorders {
+impl MisorderedChanges {
     pub(super) fn extend(&mut self, next: Self) {
         self.floors.extend(next.floors);
         self.first_lost = self.first_lost.take().or(next.first_lost);
@@ -188,7 +188,7 @@ impl Overtaking {
         &mut self,
         change: &DatedChange,
         at: impl Fn() -> FoundAt,
-        found: &mut Misorders,
+        found: &mut MisorderedChanges,
     ) {
         let advance = |known: &mut HashMap<u64, DatedChange>, key| {
             let latest = known.entry(key).or_insert(*change);
@@ -236,7 +236,7 @@ impl Dated {
     }
 
     /// Appends the changes that follow, and reports those of them that one of these has overtaken.
-    pub(super) fn extend(&mut self, next: Self) -> Misorders {
+    pub(super) fn extend(&mut self, next: Self) -> MisorderedChanges {
         let found = self.misorders(&next);
         self.first.extend(next.first);
         let mut has_room = first_of_each_partition(EDGE);
@@ -247,7 +247,7 @@ impl Dated {
     }
 
     /// As [`Self::extend`], for the few changes that a table remembers between batches.
-    pub(super) fn advance(&mut self, batch: &Self) -> Misorders {
+    pub(super) fn advance(&mut self, batch: &Self) -> MisorderedChanges {
         let found = self.misorders(batch);
         self.last.extend(&batch.last);
         let partitions: HashSet<_> = self.last.iter().map(DatedChange::stream).collect();
@@ -255,14 +255,14 @@ impl Dated {
         found
     }
 
-    fn misorders(&self, next: &Self) -> Misorders {
-        let (mut known, mut found) = (Overtaking::default(), Misorders::default());
+    fn misorders(&self, next: &Self) -> MisorderedChanges {
+        let (mut known, mut found) = (Overtaking::default(), MisorderedChanges::default());
         let Some((_, start)) = next.first.first().filter(|_| !self.last.is_empty()) else {
             return found;
         };
         let mut newest = HashMap::new();
         for change in &self.last {
-            known.add(change, || start.clone(), &mut Misorders::default());
+            known.add(change, || start.clone(), &mut MisorderedChanges::default());
             newest.insert(change.stream(), change.identity());
         }
         // A producer that restarts resends changes from before the known ones, and then the known ones too. Only what

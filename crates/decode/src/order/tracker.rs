@@ -11,7 +11,7 @@ use super::document_copies::DocumentCopies;
 use super::entry::{LastCommit, LogEntry, Offset, Role};
 use super::epochs::{Point, Span};
 use super::loads::{Loads, name_of};
-use super::overtaking::{Dated, DatedChange, Misorders, Overtaking};
+use super::overtaking::{Dated, DatedChange, MisorderedChanges, Overtaking};
 use super::partitions::Partitions;
 use super::position::{Member, Position, PositionKind};
 use super::snapshots::{Change, EarlyChanges, SNAPSHOTS_MAX, Snapshot, SnapshotRows};
@@ -41,7 +41,7 @@ pub struct Observed {
     pub(super) segments: Loads,
     /// The changes that arrived after a later-dated one.
     #[serde(default)]
-    pub(super) misorders: Misorders,
+    pub(super) misorders: MisorderedChanges,
     #[serde(default)]
     pub(super) dated: Dated,
     /// The earliest commit time of any event.

@@ -16,7 +16,7 @@ use tidegate_cluster::{BatchRequest, Workers};
 use tidegate_decode::FileFormat;
 
 use crate::completeness::{FileSelection, require_parts};
-use crate::embedded::Embedded;
+use crate::embedded::TableEngine;
 use crate::embedded::entrance::BatchSubmitter;
 use crate::embedded::retry::lost_key_warning;
 use crate::input::DigestKeys;
@@ -125,7 +125,7 @@ pub struct IdentifiedBatch {
     _sources: SourceSet,
 }
 
-impl Embedded {
+impl TableEngine {
     /// Applies the sources to a table as one batch, once.
     ///
     /// # Errors

@@ -1,7 +1,7 @@
 //! Admits the batches of this process, and passes them to the coordinator.
 //!
 //! Clients, statements and pipelines submit batches concurrently, but a table commits one batch at a time, and the
-//! memory of the process is limited. Every batch therefore goes through `Embedded::run_batch`, in which it:
+//! memory of the process is limited. Every batch therefore goes through `TableEngine::run_batch`, in which it:
 //!
 //! 1. waits until it is first in the queue of each of its tables;
 //! 2. waits for up to a minute while a short compaction job works on a backlog of small files in a partitioned table;
@@ -38,7 +38,7 @@ use tidegate_cluster::{BatchRequest, Cancellation, MemoryShare};
 use tokio::sync::OwnedMutexGuard;
 use tracing::{Instrument, Span};
 
-use super::Embedded;
+use super::TableEngine;
 use crate::batches::Records;
 use crate::embedded::tracked::Tracked;
 use crate::memory::{Demand, Grant};
@@ -108,7 +108,7 @@ impl Entrance {
 /// The coordinator releases them through `MemoryShare`: the memory while the batch waits for another writer, and the
 /// queue positions too while it waits for a job.
 struct BatchMemoryShare<'a> {
-    embedded: &'a Embedded,
+    embedded: &'a TableEngine,
     origin: BatchSubmitter<'a>,
     demand: Demand,
     /// The granted memory. It is `None` before admission, and while the batch waits for another writer.
@@ -162,7 +162,7 @@ impl MemoryShare for BatchMemoryShare<'_> {
     }
 }
 
-impl Embedded {
+impl TableEngine {
     /// Admits, runs and records a batch with one request per table, then runs or schedules the maintenance
     /// that is due. The requests share one cancellation, and the results are in their order.
     pub(crate) fn run_batch<'a>(

@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 
-use super::Embedded;
+use super::TableEngine;
 use crate::config::Sources;
 use crate::spool::{Spool, Staging};
 
-/// A node that holds an [`Embedded`] and restricts the locations that its clients may read.
+/// A node that holds an [`TableEngine`] and restricts the locations that its clients may read.
 pub trait HostNode: Sync {
     /// The node's tables.
-    fn embedded(&self) -> &Arc<Embedded>;
+    fn embedded(&self) -> &Arc<TableEngine>;
 
     /// Whether the node runs inside an embedded command, and so may read whatever its user can.
     fn is_hosted(&self) -> bool;

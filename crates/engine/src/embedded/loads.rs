@@ -16,7 +16,7 @@ use tidegate_delta::actions::DomainMetadata;
 use tidegate_delta::stored::DomainName;
 use tidegate_delta::{Domain, SidePath, TableRoot};
 
-use super::Embedded;
+use super::TableEngine;
 use super::apply::{IdentifiedBatch, Submission};
 use crate::input::source::digest_of;
 use crate::input::{DigestKeys, SourceSet};
@@ -193,7 +193,7 @@ fn round_id(id: &str, round: u64) -> String {
 
 /// Turns a submission into the next round of its batch id, or into a repetition of the last round if no file is new.
 pub(super) async fn identify_round(
-    tables: &Embedded,
+    tables: &TableEngine,
     mut submission: Submission,
 ) -> Result<IdentifiedBatch> {
     let table = submission.table.clone();
@@ -281,7 +281,7 @@ pub(super) async fn identify_round(
 
 /// The table answers this batch with its stored result. Once that has expired, the batch commits no rows.
 async fn repeat_round(
-    tables: &Embedded,
+    tables: &TableEngine,
     mut submission: Submission,
     id: String,
 ) -> Result<IdentifiedBatch> {

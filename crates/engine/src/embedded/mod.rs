@@ -64,7 +64,7 @@ const SPOOL_DIRECTORY: &str = "spool";
 /// Directory of what the memory of batches does not hold.
 const SPILL_DIRECTORY: &str = "spill";
 
-/// How to open an [`Embedded`].
+/// How to open an [`TableEngine`].
 #[derive(Clone, Debug)]
 pub struct OpenOptions {
     /// Who executes batches.
@@ -153,14 +153,14 @@ impl OpenOptions {
     }
 }
 
-/// A directory of tables, held for writing. This handle writes with one [`WriterContext`].
+/// The tables of a data directory, in embedded mode or on a node, held for writing. This handle writes with one [`WriterContext`].
 #[derive(Debug)]
-pub struct Embedded {
+pub struct TableEngine {
     pub coordinator: Coordinator,
     open: Arc<OpenDirectory>,
 }
 
-impl Deref for Embedded {
+impl Deref for TableEngine {
     type Target = OpenDirectory;
 
     fn deref(&self) -> &OpenDirectory {
@@ -175,7 +175,7 @@ enum Membership {
     Clustered,
 }
 
-/// What all handles of an [`Embedded`] share.
+/// What all handles of an [`TableEngine`] share.
 #[derive(Debug)]
 pub struct OpenDirectory {
     directory: PathBuf,
@@ -200,7 +200,7 @@ pub struct OpenDirectory {
     memory: MemoryBudget,
 }
 
-impl Embedded {
+impl TableEngine {
     /// Takes a directory, makes it if need be, and ends what an earlier holder began.
     ///
     /// # Errors

@@ -8,7 +8,7 @@ use tidegate_change::Result;
 use tidegate_cluster::Consensus;
 use tidegate_cluster::metadata::{ChangePipeline, CommitRequests, Entry, PipelineChange};
 
-use super::Embedded;
+use super::TableEngine;
 
 /// The paced pipelines that this process runs. A record also names this node if an earlier process ran the pipeline.
 #[derive(Debug, Default)]
@@ -22,7 +22,7 @@ impl PacedRuns {
     }
 }
 
-impl Embedded {
+impl TableEngine {
     /// Records that this process runs a paced pipeline, for as long as `run` exists.
     pub fn note_paced_run(&self, pipeline: &str, run: &Arc<()>) {
         let mut runs = self.paced_runs.current();

@@ -13,7 +13,7 @@ use tidegate_cluster::{Restored, Stores};
 use tidegate_delta::DeltaLog;
 use tidegate_query::LoggedBatch;
 
-use crate::embedded::Embedded;
+use crate::embedded::TableEngine;
 use crate::reader::Reader;
 
 /// What recovery did with one table.
@@ -73,7 +73,7 @@ impl Reader {
     }
 }
 
-impl Embedded {
+impl TableEngine {
     /// Returns a table to an earlier version, as [`tidegate_cluster::coordinator::Reconciler::restore`].
     ///
     /// # Errors

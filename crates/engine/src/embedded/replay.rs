@@ -14,12 +14,12 @@ use tidegate_decode::FileFormat;
 use tidegate_query::{rejects_at, replayable};
 use tidegate_rpc::batch::version_message;
 
-use crate::embedded::Embedded;
+use crate::embedded::TableEngine;
 use crate::embedded::apply::{ApplyOptions, Submission};
 use crate::input::source::SourceSet;
 use crate::spool::SpoolDirectory;
 
-impl Embedded {
+impl TableEngine {
     /// Applies the table's quarantined events as one batch, and removes them from quarantine in the same
     /// commit. Returns `None` if there is nothing to replay.
     ///

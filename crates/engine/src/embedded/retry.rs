@@ -6,7 +6,7 @@ use tidegate_change::{BatchId, BatchResult, Code, Digest, Error, Result, Warning
 
 use tidegate_cluster::metadata::{BatchKey, TableState};
 
-use crate::embedded::Embedded;
+use crate::embedded::TableEngine;
 use crate::embedded::apply::Submission;
 use crate::input::DigestKeys;
 use crate::input::source::SourceSet;
@@ -36,7 +36,7 @@ pub(super) fn lost_key_warning(
     Some(Warning::new(WarningCode::ReplayMismatch, message))
 }
 
-impl Embedded {
+impl TableEngine {
     /// The stored result of a batch whose sources no longer exist; `error` if its id is not committed.
     ///
     /// # Errors

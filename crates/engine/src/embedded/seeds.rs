@@ -7,7 +7,7 @@ use tidegate_change::{BatchResult, Result, TableSpec};
 use tidegate_cluster::coordinator::Replacement;
 use tidegate_cluster::format::Feature;
 
-use super::Embedded;
+use super::TableEngine;
 use super::apply::{ApplyOptions, Submission};
 use super::statements::check_spec;
 use crate::input::SourceSet;
@@ -24,11 +24,11 @@ pub struct SeedBatch {
 }
 
 impl SeedBatch {
-    /// Commits it. `tables` must come from [`Embedded::as_one_statement`], because a job cannot replay a seed that passed it.
+    /// Commits it. `tables` must come from [`TableEngine::as_one_statement`], because a job cannot replay a seed that passed it.
     ///
     /// # Errors
-    /// Those of [`Embedded::apply`].
-    pub async fn apply(self, tables: &Embedded, table: &str) -> Result<BatchResult> {
+    /// Those of [`TableEngine::apply`].
+    pub async fn apply(self, tables: &TableEngine, table: &str) -> Result<BatchResult> {
         Feature::DIMENSIONS.require(tables.member().protocol())?;
         let mut sources = SourceSet::default();
         sources.push("seed.parquet".to_owned(), self.path, None);

@@ -19,7 +19,7 @@ use crate::config::Sources;
 use crate::embedded::entrance::BatchSubmitter;
 use crate::embedded::host_node::HostNode;
 use crate::embedded::upkeep::optimize::BackgroundUpkeep;
-use crate::embedded::{Embedded, OpenOptions};
+use crate::embedded::{OpenOptions, TableEngine};
 use crate::input::addresses::confined;
 use crate::reader::description::resolved_spec;
 use crate::runtime::WorkThreads;
@@ -30,7 +30,7 @@ use crate::stores::Address;
 /// The tables that pipelines write to.
 #[derive(Clone, Debug)]
 pub struct Sink {
-    embedded: Arc<Embedded>,
+    embedded: Arc<TableEngine>,
     /// Keeps maintenance in the background while this sink exists.
     maintenance: Option<Arc<BackgroundUpkeep>>,
     /// Without it, any source may be read.
@@ -65,7 +65,7 @@ pub struct TableBatch {
 impl Sink {
     /// A local data directory.
     #[must_use]
-    pub fn embedded(embedded: Arc<Embedded>) -> Self {
+    pub fn embedded(embedded: Arc<TableEngine>) -> Self {
         Self {
             embedded,
             maintenance: None,
@@ -99,13 +99,13 @@ impl Sink {
 
     /// The tables.
     #[must_use]
-    pub fn tables(&self) -> &Embedded {
+    pub fn tables(&self) -> &TableEngine {
         &self.embedded
     }
 
     /// The tables, for work that outlives this sink.
     #[must_use]
-    pub fn shared_tables(&self) -> Arc<Embedded> {
+    pub fn shared_tables(&self) -> Arc<TableEngine> {
         Arc::clone(&self.embedded)
     }
 
@@ -194,10 +194,10 @@ impl Sink {
         })
     }
 
-    /// Alters a table as [`Embedded::alter_table_with`] does, but waits for no other writer if `derive` changes nothing.
+    /// Alters a table as [`TableEngine::alter_table_with`] does, but waits for no other writer if `derive` changes nothing.
     ///
     /// # Errors
-    /// Those of [`Embedded::alter_table_with`].
+    /// Those of [`TableEngine::alter_table_with`].
     pub fn alter<'a>(
         &'a self,
         table: &'a str,

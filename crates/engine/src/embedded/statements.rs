@@ -13,7 +13,7 @@ use tidegate_cluster::metadata::Passage;
 
 use crate::embedded::apply::{ApplyOptions, IdentifiedBatch, Submission};
 use crate::embedded::host_node::HostNode;
-use crate::embedded::{Embedded, check_conditions};
+use crate::embedded::{TableEngine, check_conditions};
 use crate::input::FileSelection;
 use crate::input::addresses::Places;
 use crate::input::source::{SourceArgument, SourceSet};
@@ -33,7 +33,7 @@ pub struct Edit {
     pub view_counts: ViewCounts,
 }
 
-impl Embedded {
+impl TableEngine {
     /// Commits the edits of a statement like a batch.
     ///
     /// # Errors
@@ -150,7 +150,7 @@ impl Embedded {
     }
 }
 
-pub(super) fn check_spec(tables: &Embedded, spec: &TableSpec) -> Result<()> {
+pub(super) fn check_spec(tables: &TableEngine, spec: &TableSpec) -> Result<()> {
     if spec.generated_columns().next().is_some() {
         Feature::DIMENSIONS.require(tables.member().protocol())?;
     }

@@ -13,7 +13,7 @@ use tidegate_delta::actions::{Action, AddFile, tags};
 use tidegate_delta::names::{self, FileLevel};
 
 use crate::embedded::apply::ApplyOptions;
-use crate::embedded::{Embedded, OpenOptions};
+use crate::embedded::{OpenOptions, TableEngine};
 use crate::input::source::SourceArgument;
 use crate::reader::Reader;
 
@@ -59,8 +59,8 @@ fn spec(name: &str) -> TableSpec {
     TableSpec::from_yaml(&text).unwrap()
 }
 
-async fn open(dir: &Path) -> Result<Embedded> {
-    Embedded::open(dir, OpenOptions::new(Arc::new(OneFile))).await
+async fn open(dir: &Path) -> Result<TableEngine> {
+    TableEngine::open(dir, OpenOptions::new(Arc::new(OneFile))).await
 }
 
 fn source(dir: &Path, name: &str, text: &str) -> Vec<SourceArgument> {

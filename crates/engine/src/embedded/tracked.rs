@@ -8,17 +8,17 @@ use tidegate_cluster::BatchRequest;
 use tidegate_cluster::metadata::Standing;
 
 use crate::batches::{BatchRecord, BatchStatus, Runner, Taken, unknown};
-use crate::embedded::Embedded;
+use crate::embedded::TableEngine;
 
 /// The record of one table's part of a batch. A dry run has none.
 pub(crate) struct Tracked<'a> {
-    embedded: &'a Embedded,
+    embedded: &'a TableEngine,
     record: Option<Taken>,
 }
 
 impl<'a> Tracked<'a> {
     /// Lists the batch as queued. If it is already listed, the caller that listed it records its result.
-    pub(crate) fn new(embedded: &'a Embedded, request: &mut BatchRequest) -> Self {
+    pub(crate) fn new(embedded: &'a TableEngine, request: &mut BatchRequest) -> Self {
         let table = request.table_id.clone().filter(|_| !request.dry_run);
         let record = table.and_then(|table| {
             let record = BatchRecord::of(request, table, embedded.coordinator.context().run());

@@ -330,12 +330,12 @@ mod tests {
 
     use super::*;
     use crate::embedded::checkpoints::{FeedPosition, TableInputs};
-    use crate::embedded::{Embedded, OpenOptions};
+    use crate::embedded::{OpenOptions, TableEngine};
 
     /// A state with the tables of [`inputs`], and one pipeline.
     async fn state_with_pipeline() -> Arc<State> {
         let directory = tempfile::tempdir().unwrap();
-        let embedded = Embedded::open(directory.path(), OpenOptions::default())
+        let embedded = TableEngine::open(directory.path(), OpenOptions::default())
             .await
             .unwrap();
         for name in ["people", "people_history", "orders", "unrelated"] {

@@ -13,7 +13,7 @@ use tidegate_change::spec::{ResolvedSpec, SourceFormat};
 use tidegate_change::{Code, Error, Result, TableSpec, TableVersion, Warning, WarningCode};
 use tidegate_cluster::coordinator::changes_key;
 
-use crate::embedded::Embedded;
+use crate::embedded::TableEngine;
 use crate::embedded::origin::{
     Relation, SourceAnchor, SourceOrigin, SourcedTable, in_other_pipelines,
 };
@@ -132,7 +132,7 @@ fn path_of(table: &str) -> String {
     format!("{}/keys.json", directory_of(table))
 }
 
-impl Embedded {
+impl TableEngine {
     /// The times at which keys were erased in a pipeline's target. One source of a batch must not span any of them.
     ///
     /// # Errors

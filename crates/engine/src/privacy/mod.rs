@@ -50,7 +50,7 @@ use self::report::{Cost, Receipt};
 pub use self::report::{Report, require_complete};
 pub use self::scrub::{WorkerCache, follow};
 use self::table_inputs::InputsCache;
-use crate::embedded::Embedded;
+use crate::embedded::TableEngine;
 use crate::embedded::checkpoints::{CheckpointReader, MirrorProbe};
 use crate::reader::Reader;
 use crate::reader::description::resolved_spec;
@@ -102,7 +102,7 @@ fn scan_of<'a>(table: &'a str, work: &VerifyWork) -> JobSize<'a> {
 /// Erases keys and hides columns in the tables of one process. Clones share what they remember.
 #[derive(Clone, Debug)]
 pub struct Eraser {
-    tables: Arc<Embedded>,
+    tables: Arc<TableEngine>,
     checkpoint_reader: Option<CheckpointReader>,
     mirror_probe: Option<MirrorProbe>,
     /// The SQL engine. It is weak because a node's engine holds the node.
@@ -117,7 +117,7 @@ impl Eraser {
     /// Creates an eraser. It needs the checkpoint reader if the directory has pipelines.
     #[must_use]
     pub fn new(
-        tables: Arc<Embedded>,
+        tables: Arc<TableEngine>,
         checkpoint_reader: Option<CheckpointReader>,
         mirror_probe: Option<MirrorProbe>,
     ) -> Self {
@@ -133,7 +133,7 @@ impl Eraser {
 
     /// Makes this clone write through another handle of the same tables, such as that of a job.
     #[must_use]
-    pub fn through(self, tables: Arc<Embedded>) -> Self {
+    pub fn through(self, tables: Arc<TableEngine>) -> Self {
         Self { tables, ..self }
     }
 

@@ -9,7 +9,7 @@ use futures::future::BoxFuture;
 use tidegate_change::{Error, Result};
 use tidegate_cluster::metadata::{NodeId, Scrub, State};
 
-use crate::embedded::Embedded;
+use crate::embedded::TableEngine;
 use crate::lake::Lake;
 use crate::runtime::pause;
 
@@ -22,7 +22,7 @@ fn due(state: &State, node: NodeId) -> Option<u64> {
     scrubbing.expects(node).then_some(scrubbing.index)
 }
 
-impl Embedded {
+impl TableEngine {
     pub(crate) async fn scrub_if_due(&self) -> Result<()> {
         let (_turn, node) = (self.scrubbing.lock().await, self.member().node());
         let Some(index) = self.member().with_state(|state| due(state, node)) else {
@@ -52,7 +52,7 @@ impl Embedded {
 ///
 /// # Errors
 /// None: it retries, and never returns.
-pub async fn follow(embedded: Arc<Embedded>) -> Result<()> {
+pub async fn follow(embedded: Arc<TableEngine>) -> Result<()> {
     let member = embedded.member();
     loop {
         member.when(|state| due(state, member.node())).await;

@@ -8,11 +8,11 @@ use tidegate_change::spec::{Mask, ResolvedSpec};
 use tidegate_change::{Result, TableSpec};
 use tidegate_cluster::metadata::Job;
 
-use crate::embedded::Embedded;
+use crate::embedded::TableEngine;
 use crate::input::DigestKeys;
 use crate::reader::resolved_spec;
 
-impl Embedded {
+impl TableEngine {
     /// The keys of digests that belong to no table.
     ///
     /// # Errors

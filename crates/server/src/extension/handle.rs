@@ -9,7 +9,7 @@ use tidegate_cluster::metadata::replicated::GroupStatus;
 use tidegate_cluster::metadata::{Entry, NodeId, Outcome, Presence, SetPresence};
 use tidegate_engine::privacy::Eraser;
 use tidegate_engine::spool::{Spool, Staging};
-use tidegate_engine::{Embedded, HostNode, Reader};
+use tidegate_engine::{HostNode, Reader, TableEngine};
 use tonic::transport::Channel;
 
 use crate::config::{Config, Sources};
@@ -24,7 +24,7 @@ pub struct NodeHandle {
 impl NodeHandle {
     /// The node's tables.
     #[must_use]
-    pub fn embedded(&self) -> &Arc<Embedded> {
+    pub fn embedded(&self) -> &Arc<TableEngine> {
         &self.serving.embedded
     }
 
@@ -148,7 +148,7 @@ impl NodeHandle {
 }
 
 impl HostNode for NodeHandle {
-    fn embedded(&self) -> &Arc<Embedded> {
+    fn embedded(&self) -> &Arc<TableEngine> {
         &self.serving.embedded
     }
 

@@ -8,7 +8,7 @@ use tidegate_cluster::coordinator::Watch;
 use tidegate_cluster::links::{LinkRecord, Verdict};
 use tidegate_cluster::metadata::NodeId;
 use tidegate_cluster::metadata::replicated::{GroupStatus, Member, Peer as MemberPeer};
-use tidegate_engine::Embedded;
+use tidegate_engine::TableEngine;
 use tidegate_engine::runtime::{pause, within};
 
 use super::admission::{Admission, Candidate};
@@ -36,7 +36,7 @@ const CONFIRM: Duration = Duration::from_secs(2);
 /// What a steward works with.
 #[derive(Clone, Debug)]
 pub(crate) struct StewardParts {
-    pub(crate) embedded: Arc<Embedded>,
+    pub(crate) embedded: Arc<TableEngine>,
     pub(crate) channels: Channels,
     pub(crate) admission: Admission,
     pub(crate) record: Arc<LinkRecord>,

@@ -8,7 +8,7 @@ use futures::stream::FuturesUnordered;
 use tidegate_change::{Code, Error, Result};
 use tidegate_cluster::links::LinkRecord;
 use tidegate_engine::runtime::{pause, within};
-use tidegate_engine::{Embedded, Lake};
+use tidegate_engine::{Lake, TableEngine};
 use tidegate_rpc::status::causes_of;
 use tonic::transport::Channel;
 use tonic_health::pb::HealthCheckRequest;
@@ -25,14 +25,14 @@ const LAKE_INTERVAL: Duration = Duration::from_secs(5);
 const LAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Whether a linearizable read succeeds in time, which takes a leader that a majority confirms.
-pub(crate) async fn has_quorum(embedded: &Embedded, timeout: Duration) -> bool {
+pub(crate) async fn has_quorum(embedded: &TableEngine, timeout: Duration) -> bool {
     matches!(
         within(timeout, embedded.cluster().state()).await,
         Some(Ok(_))
     )
 }
 
-pub(crate) async fn watch_quorum(health: Arc<Health>, embedded: Arc<Embedded>) -> Result<()> {
+pub(crate) async fn watch_quorum(health: Arc<Health>, embedded: Arc<TableEngine>) -> Result<()> {
     loop {
         let found = has_quorum(&embedded, QUORUM_TIMEOUT).await;
         health

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use futures::StreamExt;
 use tidegate_change::{Code, Error, Result};
-use tidegate_engine::Embedded;
+use tidegate_engine::TableEngine;
 use tidegate_engine::access::Role;
 
 use super::lifecycle::{Node, NodeEnd};
@@ -50,7 +50,7 @@ impl HostedNode {
     /// # Errors
     /// `INVALID_ARGUMENT` unless `http` is a loopback address, `IO`, or the error of `install`.
     pub async fn start(
-        embedded: Arc<Embedded>,
+        embedded: Arc<TableEngine>,
         http: Option<SocketAddr>,
         install: impl FnOnce(&NodeHandle, &mut Extensions) -> Result<()>,
     ) -> Result<(Self, HostedAccess)> {

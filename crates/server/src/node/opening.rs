@@ -11,7 +11,7 @@ use tidegate_engine::embedded::BackgroundUpkeep;
 use tidegate_engine::privacy::Eraser;
 use tidegate_engine::runtime::WorkThreads;
 use tidegate_engine::spool::{Spool, Staging};
-use tidegate_engine::{Embedded, OpenOptions};
+use tidegate_engine::{OpenOptions, TableEngine};
 use tokio::sync::{Semaphore, watch};
 
 use super::startup::Startup;
@@ -25,7 +25,7 @@ impl Serving {
     /// Opens the data directory, unless a command `hosted` the node and has it open.
     pub(super) fn open(
         startup: &Startup,
-        hosted: Option<Arc<Embedded>>,
+        hosted: Option<Arc<TableEngine>>,
     ) -> BoxFuture<'_, Result<Self>> {
         Box::pin(async move {
             let config = Arc::clone(&startup.config);
@@ -38,9 +38,10 @@ impl Serving {
             let is_hosted = hosted.is_some();
             let (embedded, work) = match hosted {
                 Some(embedded) => (embedded, None),
-                None if !config.is_clustered() => {
-                    (Arc::new(Embedded::open(&config.data, options).await?), None)
-                }
+                None if !config.is_clustered() => (
+                    Arc::new(TableEngine::open(&config.data, options).await?),
+                    None,
+                ),
                 None => {
                     let own = (endpoint.clone(), Arc::clone(&threads));
                     let (embedded, work) =
@@ -84,7 +85,7 @@ impl Serving {
 }
 
 /// Prepares to stage uploads, and deletes abandoned ones in the background.
-fn start_staging(embedded: &Embedded, config: &Config) -> Result<Arc<Staging>> {
+fn start_staging(embedded: &TableEngine, config: &Config) -> Result<Arc<Staging>> {
     let options = &embedded.options;
     let process = (embedded.member().node(), options.random.next_u64());
     let staging = Arc::new(Staging::new(
@@ -108,7 +109,7 @@ async fn open_among_others(
     options: OpenOptions,
     channels: &Channels,
     (endpoint, threads): (String, Arc<WorkThreads>),
-) -> Result<(Embedded, ServedWork)> {
+) -> Result<(TableEngine, ServedWork)> {
     let mut member = member_options(config, &options, channels);
     if config.is_compute() {
         // It keeps the id that it has as a plain worker, under which erasures know its disk.
@@ -120,7 +121,7 @@ async fn open_among_others(
         keys_per_range: Some(config.cluster.keys_per_range),
         ..options
     };
-    let embedded = Embedded::open_member(&config.data, options.clone(), &member).await?;
+    let embedded = TableEngine::open_member(&config.data, options.clone(), &member).await?;
     let member = embedded.member();
     let status = member.status();
     if let Some(known) = status.member(status.node)

@@ -18,7 +18,7 @@ use std::sync::Arc;
 
 use futures::stream::BoxStream;
 use tidegate_change::Result;
-use tidegate_engine::Embedded;
+use tidegate_engine::TableEngine;
 use tidegate_rpc::status::status_of;
 use tonic::Status;
 use tonic::metadata::MetadataMap;
@@ -57,7 +57,7 @@ fn other_result() -> Status {
 async fn change<T, F>(
     serving: &Serving,
     metadata: &MetadataMap,
-    change: impl FnOnce(Arc<Embedded>) -> F,
+    change: impl FnOnce(Arc<TableEngine>) -> F,
 ) -> Result<T, Status>
 where
     T: Send + 'static,

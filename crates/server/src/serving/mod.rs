@@ -12,7 +12,7 @@ use tidegate_change::{Code, Digest, Error, Result};
 use tidegate_cluster::WriterContext;
 use tidegate_cluster::links::Verdict;
 use tidegate_cluster::placement::PlacementKeeper;
-use tidegate_engine::Embedded;
+use tidegate_engine::TableEngine;
 use tidegate_engine::batches::Records;
 use tidegate_engine::embedded::BackgroundUpkeep;
 use tidegate_engine::input::SourceSet;
@@ -40,7 +40,7 @@ pub(crate) const CONCURRENT_EXPORTS: usize = 2;
 /// What a node serves with.
 #[derive(Clone, Debug)]
 pub(crate) struct Parts {
-    pub(crate) embedded: Arc<Embedded>,
+    pub(crate) embedded: Arc<TableEngine>,
     pub(crate) eraser: Eraser,
     /// Whether the node runs inside an embedded command.
     pub(crate) is_hosted: bool,

@@ -13,7 +13,7 @@ use tidegate_apply::compaction::{CompactionBounds, CompactionScope};
 use tidegate_change::clock::SystemClock;
 use tidegate_change::{BatchResult, Clock, Code, Error, Kind, Snapshot, TableVersion};
 use tidegate_cluster::{CompactionJob, LocalWorkers, Workers};
-use tidegate_engine::{ApplyOptions, Embedded, OpenOptions, SourceArgument, VerifyOptions};
+use tidegate_engine::{ApplyOptions, OpenOptions, SourceArgument, TableEngine, VerifyOptions};
 use tidegate_query::{FeedBounds, ReadOptions, Rows};
 use tokio::runtime::{Builder, Runtime};
 
@@ -120,7 +120,7 @@ struct HeldJob {
 #[derive(Debug)]
 pub struct EmbeddedDriver {
     directory: TempDir,
-    embedded: Option<Embedded>,
+    embedded: Option<TableEngine>,
     /// Compactions whose commits are still to come.
     jobs: Vec<HeldJob>,
     clock: Arc<SetClock>,
@@ -243,7 +243,7 @@ impl EmbeddedDriver {
         Ok(())
     }
 
-    fn open(&self) -> Result<Embedded, String> {
+    fn open(&self) -> Result<TableEngine, String> {
         let default = OpenOptions::new(Arc::clone(&self.workers));
         let options = OpenOptions {
             clock: Arc::clone(&self.clock) as Arc<dyn Clock>,
@@ -253,11 +253,11 @@ impl EmbeddedDriver {
             ..default
         };
         let data = self.directory.path().join("data");
-        let opened = Embedded::open(&data, options);
+        let opened = TableEngine::open(&data, options);
         runtime().block_on(opened).map_err(|e| sentence(&e))
     }
 
-    fn embedded(&self) -> Result<&Embedded, String> {
+    fn embedded(&self) -> Result<&TableEngine, String> {
         self.embedded
             .as_ref()
             .ok_or_else(|| "the directory is not open".to_owned())

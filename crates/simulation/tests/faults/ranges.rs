@@ -11,7 +11,7 @@ use serde_json::json;
 use tidegate_apply::TableRanges;
 use tidegate_change::Result;
 use tidegate_delta::store::StepHook;
-use tidegate_engine::{Embedded, OpenOptions, VerifyOptions};
+use tidegate_engine::{OpenOptions, TableEngine, VerifyOptions};
 use tidegate_simulation::Scenario;
 use tidegate_simulation::drivers::embedded::{runtime, scratch};
 use tidegate_simulation::faults::{Fault, FaultHook, Side};
@@ -38,7 +38,7 @@ fn scenario() -> Scenario {
 fn open(
     directory: &Path,
     hook: Option<Arc<FaultHook>>,
-) -> Result<(Embedded, Arc<SimulatedWorkers>)> {
+) -> Result<(TableEngine, Arc<SimulatedWorkers>)> {
     let data = directory.join("data");
     let seed = first_seed().unwrap();
     let worker_hook = hook.clone().map(|hook| hook as Arc<dyn StepHook>);
@@ -48,7 +48,7 @@ fn open(
         keys_per_range: Some(4),
         ..options(hook)
     };
-    let embedded = runtime().block_on(Embedded::open(&data, options))?;
+    let embedded = runtime().block_on(TableEngine::open(&data, options))?;
     Ok((embedded, workers))
 }
 
@@ -61,7 +61,7 @@ fn apply_and_optimize(directory: &Path, hook: Arc<FaultHook>) -> Result<Arc<Simu
 }
 
 /// Compares the index with the rows, and returns the number of ranges.
-fn verify_ranges(embedded: &Embedded, what: &str) -> usize {
+fn verify_ranges(embedded: &TableEngine, what: &str) -> usize {
     let options = VerifyOptions {
         with_index: true,
         memory_bytes: 1 << 20,

@@ -13,7 +13,7 @@ use tidegate_cluster::LocalWorkers;
 use tidegate_delta::names;
 use tidegate_delta::store::StepHook;
 use tidegate_engine::{
-    ApplyOptions, BatchObserver, Embedded, OpenOptions, Optimized, SourceArgument,
+    ApplyOptions, BatchObserver, OpenOptions, Optimized, SourceArgument, TableEngine,
 };
 use tidegate_query::ReadOptions;
 use tidegate_simulation::drivers::arrow_rows::value_at;
@@ -60,7 +60,7 @@ pub(crate) fn prepare(directory: &Path) {
 }
 
 /// Like [`prepare`], for an open directory and any scenario.
-pub(crate) fn load(embedded: &Embedded, directory: &Path, scenario: &Scenario) {
+pub(crate) fn load(embedded: &TableEngine, directory: &Path, scenario: &Scenario) {
     for (index, batch) in scenario.batches.iter().enumerate() {
         write_batch(&input(directory, index), &scenario.spec, batch).unwrap();
     }
@@ -77,7 +77,7 @@ fn input(directory: &Path, index: usize) -> PathBuf {
     directory.join(format!("input-{index}"))
 }
 
-pub(crate) fn open(directory: &Path, hook: Option<Arc<FaultHook>>) -> Result<Embedded, Error> {
+pub(crate) fn open(directory: &Path, hook: Option<Arc<FaultHook>>) -> Result<TableEngine, Error> {
     open_with(
         directory,
         hook,
@@ -89,7 +89,7 @@ pub(crate) fn open(directory: &Path, hook: Option<Arc<FaultHook>>) -> Result<Emb
 pub(crate) fn open_later(
     directory: &Path,
     hook: Option<Arc<FaultHook>>,
-) -> Result<Embedded, Error> {
+) -> Result<TableEngine, Error> {
     let later_ms = NOW_MS + 60 * 86_400_000;
     open_with(
         directory,
@@ -108,7 +108,7 @@ const NO_MEMORY: u64 = 0;
 pub(crate) fn open_spilling(
     directory: &Path,
     hook: Option<Arc<FaultHook>>,
-) -> Result<Embedded, Error> {
+) -> Result<TableEngine, Error> {
     open_with(directory, hook, (NO_MEMORY, NOW_MS))
 }
 
@@ -116,14 +116,14 @@ fn open_with(
     directory: &Path,
     hook: Option<Arc<FaultHook>>,
     (memory_bytes, now_ms): (u64, i64),
-) -> Result<Embedded, Error> {
+) -> Result<TableEngine, Error> {
     let options = OpenOptions {
         memory_bytes,
         clock: Arc::new(SetClock::new(now_ms)) as Arc<dyn Clock>,
         ..options(hook)
     };
     let data = directory.join("data");
-    let opened = Embedded::open(&data, options);
+    let opened = TableEngine::open(&data, options);
     runtime().block_on(opened)
 }
 
@@ -146,7 +146,7 @@ fn seed() -> u64 {
 }
 
 pub(crate) fn apply(
-    embedded: &Embedded,
+    embedded: &TableEngine,
     directory: &Path,
     index: usize,
 ) -> Result<BatchResult, Error> {
@@ -154,7 +154,7 @@ pub(crate) fn apply(
 }
 
 pub(crate) fn apply_observed(
-    embedded: &Embedded,
+    embedded: &TableEngine,
     directory: &Path,
     index: usize,
     observer: Option<Arc<dyn BatchObserver>>,
@@ -191,7 +191,7 @@ pub(crate) fn optimize_faulted(directory: &Path, hook: Arc<FaultHook>) -> Result
 }
 
 /// The table's newest version.
-pub(crate) fn newest(embedded: &Embedded) -> u64 {
+pub(crate) fn newest(embedded: &TableEngine) -> u64 {
     let listed = runtime().block_on(embedded.list()).unwrap();
     listed.first().unwrap().version.0
 }
@@ -236,7 +236,7 @@ pub(crate) fn rerun_and_check(directory: &Path, what: &str) {
 }
 
 /// Applies the faulted batch and the next one, and checks their versions and rows.
-pub(crate) fn rerun(embedded: &Embedded, directory: &Path, scenario: &Scenario, what: &str) {
+pub(crate) fn rerun(embedded: &TableEngine, directory: &Path, scenario: &Scenario, what: &str) {
     let result = apply(embedded, directory, FAULTED)
         .unwrap_or_else(|e| panic!("{what}: applying again: {e:?}"));
     let versions = runtime().block_on(embedded.history(TABLE, None)).unwrap();
@@ -267,7 +267,7 @@ pub(crate) fn rerun(embedded: &Embedded, directory: &Path, scenario: &Scenario, 
     assert_eq!(ids, expected, "{what}: one version a batch");
 }
 
-fn rows(embedded: &Embedded, oracle: &Oracle) -> Vec<Row> {
+fn rows(embedded: &TableEngine, oracle: &Oracle) -> Vec<Row> {
     let reader = embedded.reader();
     let root = reader.root(TABLE).unwrap();
     let read = async {

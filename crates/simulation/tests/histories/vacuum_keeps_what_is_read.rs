@@ -15,7 +15,7 @@ use tidegate_change::{Clock, Code, Error, TableVersion};
 use tidegate_cluster::LocalWorkers;
 use tidegate_delta::actions::Action;
 use tidegate_delta::path::decode;
-use tidegate_engine::{ApplyOptions, Embedded, OpenOptions, SourceArgument, VerifyOptions};
+use tidegate_engine::{ApplyOptions, OpenOptions, SourceArgument, TableEngine, VerifyOptions};
 use tidegate_query::{FeedBounds, ReadOptions, Rows};
 use tidegate_simulation::Dice;
 use tidegate_simulation::drivers::arrow_rows::value_at;
@@ -63,7 +63,7 @@ struct World {
     directory: PathBuf,
     clock: Arc<SetClock>,
     dice: Arc<Dice>,
-    embedded: Embedded,
+    embedded: TableEngine,
     versions: BTreeMap<TableVersion, Known>,
     sequence: u64,
 }
@@ -78,7 +78,9 @@ impl World {
             ..OpenOptions::new(Arc::new(LocalWorkers))
         };
         let data = directory.join("data");
-        let embedded = runtime().block_on(Embedded::open(&data, options)).unwrap();
+        let embedded = runtime()
+            .block_on(TableEngine::open(&data, options))
+            .unwrap();
         let spec = TableSpec::from_yaml(SPEC).unwrap();
         runtime().block_on(embedded.create_table(spec)).unwrap();
         let mut world = Self {

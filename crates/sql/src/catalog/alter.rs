@@ -2,7 +2,7 @@
 
 use tidegate_change::spec::ResolvedSpec;
 use tidegate_change::{Result, TableSpec};
-use tidegate_engine::{Embedded, downgrade_warning};
+use tidegate_engine::{TableEngine, downgrade_warning};
 
 use crate::context::Context;
 use crate::outcome::Outcome;
@@ -24,7 +24,7 @@ pub(crate) async fn warn_of_downgrade(
 }
 
 pub(crate) async fn alter_table(
-    writer: &Embedded,
+    writer: &TableEngine,
     table: &str,
     changes: &TableDefinition,
 ) -> Result<Outcome> {
@@ -49,7 +49,7 @@ pub(crate) fn altered_spec(stored: &ResolvedSpec, changes: &TableDefinition) -> 
 }
 
 pub(crate) async fn change_spec(
-    writer: &Embedded,
+    writer: &TableEngine,
     table: &str,
     derive: &(dyn Fn(&ResolvedSpec) -> Result<TableSpec> + Sync),
 ) -> Result<Outcome> {

@@ -10,7 +10,7 @@ use datafusion::common::ScalarValue;
 use datafusion::execution::SessionState;
 use tidegate_change::{Digest, ReadConsistency, Result};
 use tidegate_cluster::metadata::Epoch;
-use tidegate_engine::Embedded;
+use tidegate_engine::TableEngine;
 use tidegate_engine::access::Caller;
 use tidegate_engine::lineage::RefreshStart;
 use tidegate_engine::statements::ViewCounts;
@@ -74,7 +74,7 @@ impl Engine {
     ///
     /// # Errors
     /// If the directory cannot be opened.
-    pub async fn tables(&self) -> Result<Arc<Embedded>> {
+    pub async fn tables(&self) -> Result<Arc<TableEngine>> {
         self.host.writer().await
     }
 
@@ -114,7 +114,7 @@ impl Engine {
 
 impl Context {
     /// The tables, as a writer whose batches and maintenance stop if the statement is cancelled.
-    pub(crate) async fn writer(&self) -> Result<Arc<Embedded>> {
+    pub(crate) async fn writer(&self) -> Result<Arc<TableEngine>> {
         let tables = self.engine.host.writer().await?;
         let Some(cancellation) = self.deadline.cancellation.clone() else {
             return Ok(tables);

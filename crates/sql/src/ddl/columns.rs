@@ -8,7 +8,7 @@ use tidegate_change::{Result, TableSpec, types};
 use tidegate_cluster::metadata::SpecSummary;
 use tidegate_engine::access::Permission;
 use tidegate_engine::lineage::VIEW_DEFINITION;
-use tidegate_engine::{Embedded, Reader};
+use tidegate_engine::{Reader, TableEngine};
 
 use crate::catalog::constraints::drop_not_null;
 use crate::catalog::listing::CatalogEntry;
@@ -21,7 +21,7 @@ use crate::syntax::statement::DefinitionEdit;
 
 pub(super) async fn edit(
     context: &Context,
-    writer: &Embedded,
+    writer: &TableEngine,
     reader: &Reader,
     name: &str,
     edits: &[DefinitionEdit],

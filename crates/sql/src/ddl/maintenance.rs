@@ -5,7 +5,7 @@ use serde_json::json;
 use tidegate_apply::CLUSTERING_COLUMNS;
 use tidegate_change::spec::ResolvedSpec;
 use tidegate_change::{Code, Error, Result, TableSpec};
-use tidegate_engine::Embedded;
+use tidegate_engine::TableEngine;
 use tidegate_engine::access::Permission;
 
 use super::change_spec;
@@ -53,7 +53,7 @@ fn key_order_notes(spec: &TableSpec, clause: &str, columns: &[String]) -> Vec<St
 }
 
 pub(super) async fn cluster_by(
-    writer: &Embedded,
+    writer: &TableEngine,
     spec: &TableSpec,
     columns: &[String],
 ) -> Result<Outcome> {

@@ -12,7 +12,7 @@ use tidegate_change::spec::ResolvedSpec;
 use tidegate_change::{BatchId, Result, TableSpec, TableVersion};
 use tidegate_cluster::metadata::BatchKey;
 use tidegate_engine::access::Permission;
-use tidegate_engine::{Embedded, Reader};
+use tidegate_engine::{Reader, TableEngine};
 
 use crate::catalog::spec::{columns_of, parse_spec, without_effect};
 use crate::catalog::{
@@ -168,7 +168,7 @@ pub(crate) async fn manage(
 
 async fn run_command(
     context: &Context,
-    (writer, reader): (&Embedded, &Reader),
+    (writer, reader): (&TableEngine, &Reader),
     table: String,
     command: TableCommand,
 ) -> Result<Outcome> {
@@ -251,7 +251,7 @@ async fn run_command(
 /// As in Databricks, a table with a location of its own is external and keeps its files.
 async fn drop_table(
     context: &Context,
-    writer: &Embedded,
+    writer: &TableEngine,
     reader: &Reader,
     table: &str,
 ) -> Result<Outcome> {
@@ -267,7 +267,7 @@ async fn drop_table(
     Outcome::status(format!("dropped table {table}{note}"))
 }
 
-async fn restore(writer: &Embedded, table: &str, version: TableVersion) -> Result<Outcome> {
+async fn restore(writer: &TableEngine, table: &str, version: TableVersion) -> Result<Outcome> {
     let restored = writer.restore(table, version).await?;
     Outcome::status(format!(
         "{table} version {}: restored version {version}",

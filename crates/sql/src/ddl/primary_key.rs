@@ -2,7 +2,7 @@
 
 use tidegate_change::spec::{OnViolation, ResolvedSpec, TableMode};
 use tidegate_change::{Code, Error, Result};
-use tidegate_engine::Embedded;
+use tidegate_engine::TableEngine;
 use tidegate_engine::lineage::VIEW_DEFINITION;
 
 use crate::context::Context;
@@ -16,7 +16,7 @@ const ALTERNATIVE: &str = "create another table with the key, and insert the row
 
 pub(super) async fn add(
     context: &Context,
-    writer: &Embedded,
+    writer: &TableEngine,
     table: &str,
     primary_key: Vec<String>,
 ) -> Result<Outcome> {

@@ -5,7 +5,7 @@ use tidegate_apply::not_null_property;
 use tidegate_change::spec::ResolvedSpec;
 use tidegate_change::spec::alter::alter;
 use tidegate_change::{Code, Error, Result, TableSpec};
-use tidegate_engine::Embedded;
+use tidegate_engine::TableEngine;
 use tidegate_engine::access::Permission;
 use tidegate_engine::lineage::VIEW_DEFINITION;
 
@@ -18,7 +18,7 @@ use crate::syntax::statement::{Dml, DmlKind};
 
 pub(super) async fn replace(
     context: &Context,
-    writer: &Embedded,
+    writer: &TableEngine,
     stored: &ResolvedSpec,
     mut spec: TableSpec,
     query: Option<Fragment>,
@@ -52,7 +52,7 @@ pub(super) async fn replace(
 /// With the same columns, the table keeps its source positions, and its change feed continues.
 async fn overwrite(
     context: &Context,
-    writer: &Embedded,
+    writer: &TableEngine,
     stored: &ResolvedSpec,
     spec: TableSpec,
     query: Option<Fragment>,
@@ -86,7 +86,7 @@ async fn overwrite(
     }
 }
 
-async fn adopt_constraints(writer: &Embedded, table: &str, source: &TableSpec) -> Result<()> {
+async fn adopt_constraints(writer: &TableEngine, table: &str, source: &TableSpec) -> Result<()> {
     let derive = |stored: &ResolvedSpec| Ok(with_constraints_of(source, stored));
     writer.alter_table_with(table, &derive).await?;
     Ok(())

@@ -6,7 +6,7 @@ use arrow::datatypes::{DataType, Field, FieldRef, Fields, Schema};
 use serde_json::json;
 use tidegate_change::spec::ResolvedSpec;
 use tidegate_change::{Result, TableSpec, types};
-use tidegate_engine::Embedded;
+use tidegate_engine::TableEngine;
 
 use super::inserted_structs::field_match;
 use crate::catalog::spec::{parse_spec, widens_types};
@@ -19,7 +19,7 @@ use crate::syntax::statement::{
 
 pub(super) async fn evolve(
     context: &Context,
-    writer: &Embedded,
+    writer: &TableEngine,
     table: &str,
     statement: &Dml,
 ) -> Result<()> {

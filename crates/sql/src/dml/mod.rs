@@ -25,7 +25,7 @@ use tidegate_apply::edit::{RowEdit, RowEditor, RowEdits};
 use tidegate_apply::with_stored_partitions;
 use tidegate_change::{BatchResult, Result, TableSpec, WarningCode};
 use tidegate_delta::{TableRoot, TableSnapshot};
-use tidegate_engine::Embedded;
+use tidegate_engine::TableEngine;
 use tidegate_engine::access::Permission;
 use tidegate_engine::lineage::Lineage;
 use tidegate_engine::statements::{Edit, ViewCounts};
@@ -98,7 +98,7 @@ pub(crate) async fn run(context: &Context, mut statement: Dml) -> Result<Outcome
 /// Runs a statement on a table that the caller may write.
 pub(crate) async fn edit(
     context: &Context,
-    writer: &Embedded,
+    writer: &TableEngine,
     table: &str,
     statement: Dml,
 ) -> Result<Outcome> {
@@ -127,7 +127,7 @@ impl NewTable {
 /// Commits the definition of a table together with the rows of a query.
 pub(crate) async fn define(
     context: &Context,
-    writer: &Embedded,
+    writer: &TableEngine,
     new: NewTable,
     query: Option<Fragment>,
 ) -> Result<Outcome> {

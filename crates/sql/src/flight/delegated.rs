@@ -25,17 +25,17 @@ use crate::execution::Deadline;
 use crate::outcome::Outcome;
 use crate::script::run::parse_delegated;
 
-type Responses = BoxStream<'static, Result<RunStatementResponse, Status>>;
+type StatementResponses = BoxStream<'static, Result<RunStatementResponse, Status>>;
 
 #[derive(Debug)]
 pub(super) struct DelegationApi(pub(super) Arc<Service>);
 
 impl StatementService for DelegationApi {
-    type RunStatementStream = Responses;
+    type RunStatementStream = StatementResponses;
 
     grpc_methods! {
         DelegationApi:
-        fn run_statement(RunStatementRequest) -> Responses;
+        fn run_statement(RunStatementRequest) -> StatementResponses;
     }
 }
 
@@ -43,7 +43,7 @@ impl DelegationApi {
     async fn run_statement(
         &self,
         request: Request<RunStatementRequest>,
-    ) -> Result<Response<Responses>, Status> {
+    ) -> Result<Response<StatementResponses>, Status> {
         let (_, extensions, request) = request.into_parts();
         let held = self.0.node.delay_drain();
         let responses = self.run(request, &extensions).boxed().await;
@@ -62,7 +62,7 @@ impl DelegationApi {
         &self,
         request: RunStatementRequest,
         extensions: &Extensions,
-    ) -> Result<Responses> {
+    ) -> Result<StatementResponses> {
         let Service {
             engine,
             node,
@@ -98,7 +98,7 @@ impl DelegationApi {
         expected: Option<Epoch>,
         parameters: &[u8],
         extensions: &Extensions,
-    ) -> Result<Responses> {
+    ) -> Result<StatementResponses> {
         let Service {
             engine,
             node,
@@ -171,7 +171,7 @@ fn report(report: &OrderReport) -> Result<RunStatementResponse, Status> {
     })
 }
 
-fn responses(outcome: Outcome) -> Responses {
+fn responses(outcome: Outcome) -> StatementResponses {
     let Outcome {
         rows,
         message,

@@ -18,7 +18,7 @@ use tidegate_change::{Code, Digest, Error, Result};
 use tidegate_engine::access::Caller;
 use tidegate_engine::lineage::Lineage;
 use tidegate_engine::statements::QueryFiles;
-use tidegate_engine::{Embedded, Reader};
+use tidegate_engine::{Reader, TableEngine};
 use tidegate_pipeline::ExternalTable;
 use tidegate_server::extension::NodeHandle;
 
@@ -302,7 +302,7 @@ impl Host for PathRecorder {
         self.sources.reader()
     }
 
-    fn writer(&self) -> BoxFuture<'_, Result<Arc<Embedded>>> {
+    fn writer(&self) -> BoxFuture<'_, Result<Arc<TableEngine>>> {
         self.sources.writer()
     }
 

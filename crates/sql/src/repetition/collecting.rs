@@ -16,7 +16,7 @@ use tidegate_change::row_sizes;
 
 use super::budget::BATCH_BYTES;
 use super::sizes;
-use super::watch::{Batches, Plan, rebatched};
+use super::watch::{Plan, WatchedBatches, rebatched};
 
 /// The operator itself, unless it collects values of a variable size.
 pub(super) fn collecting_by_bytes(node: Plan, batch_rows: usize) -> Result<Plan> {
@@ -45,7 +45,7 @@ pub(super) fn collecting_by_bytes(node: Plan, batch_rows: usize) -> Result<Plan>
 }
 
 struct RowCollector {
-    input: Fuse<Batches>,
+    input: Fuse<WatchedBatches>,
     batches: BatchCoalescer,
     /// The size of the rows that were added since the last batch was complete.
     bytes: usize,

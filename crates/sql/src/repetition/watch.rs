@@ -21,11 +21,11 @@ use super::sizes;
 pub(super) type Plan = Arc<dyn ExecutionPlan>;
 /// The batches that replace one.
 pub(super) type Pieces = Box<dyn Iterator<Item = Result<RecordBatch>> + Send>;
-pub(super) type Batches = BoxStream<'static, Result<RecordBatch>>;
+pub(super) type WatchedBatches = BoxStream<'static, Result<RecordBatch>>;
 
 struct Watch {
     input: Plan,
-    start: Arc<dyn Fn(usize, Batches) -> Batches + Send + Sync>,
+    start: Arc<dyn Fn(usize, WatchedBatches) -> WatchedBatches + Send + Sync>,
 }
 
 /// Passes the batches of each partition through the check that `start` returns for it.
@@ -43,7 +43,7 @@ where
 /// Replaces the batches of each partition by others with the same rows, in the same order.
 pub(super) fn rebatched(
     input: Plan,
-    start: impl Fn(usize, Batches) -> Batches + Send + Sync + 'static,
+    start: impl Fn(usize, WatchedBatches) -> WatchedBatches + Send + Sync + 'static,
 ) -> Plan {
     let start = Arc::new(start);
     Arc::new(Watch { input, start })

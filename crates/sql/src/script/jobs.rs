@@ -13,7 +13,7 @@ use tidegate_cluster::metadata::{
     Job, JobFailure, JobOutcome, JobRequest, JobType, State, TableId,
 };
 use tidegate_cluster::{Cancellation, JobRun};
-use tidegate_engine::Embedded;
+use tidegate_engine::TableEngine;
 use tidegate_engine::access::Permission;
 use tidegate_engine::runtime::pause;
 use tidegate_query::Rows;
@@ -53,7 +53,7 @@ pub(super) struct StatementJob {
 
 /// Keeps the record of one run of a statement.
 struct JobRecorder {
-    tables: Arc<Embedded>,
+    tables: Arc<TableEngine>,
     request: JobRequest,
     cancellation: Cancellation,
 }

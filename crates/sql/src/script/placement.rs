@@ -30,7 +30,7 @@ const LOSSES_MAX: usize = 3;
 /// A node reports another epoch at its first statement, and after each takeover.
 const NEW_EPOCHS_MAX: usize = 8;
 
-pub(super) enum Placed {
+pub(super) enum StatementPlace {
     Ran(Outcome),
     /// This node must still run it.
     Here,
@@ -41,9 +41,9 @@ pub(super) async fn place(
     context: &Context,
     step: &Step,
     retry_key: &mut Option<(String, Digest)>,
-) -> Result<Placed> {
+) -> Result<StatementPlace> {
     let (Some(loads), Some(node)) = (&context.loads, context.engine.host.node()) else {
-        return Ok(Placed::Here);
+        return Ok(StatementPlace::Here);
     };
     if context.plans_only
         || node
@@ -53,7 +53,7 @@ pub(super) async fn place(
             .available_compute()
             .is_empty()
     {
-        return Ok(Placed::Here);
+        return Ok(StatementPlace::Here);
     }
     let mut sending = StatementSender {
         context,
@@ -70,24 +70,29 @@ pub(super) async fn place(
             let tally = ScanTally::attach(&mut planner.state);
             let rows = planner.result(plan.clone()).await;
             if !tally.close() {
-                return Ok(Placed::Ran(Outcome::query(rows?)));
+                return Ok(StatementPlace::Ran(Outcome::query(rows?)));
             }
             if let Some(outcome) = sending.run().await? {
-                return Ok(Placed::Ran(outcome));
+                return Ok(StatementPlace::Ran(outcome));
             }
         }
-        return Ok(Placed::Ran(Outcome::query(planner.result(plan).await?)));
+        return Ok(StatementPlace::Ran(Outcome::query(
+            planner.result(plan).await?,
+        )));
     }
 
     let Some(write) = large_write(context, node, &step.located.statement).await? else {
-        return Ok(Placed::Here);
+        return Ok(StatementPlace::Here);
     };
     let random = &node.embedded().options.random;
     let key =
         retry_key.get_or_insert_with(|| (format!("{:016x}", random.next_u64()), Digest::of(&[])));
     sending.retry_key = Some(key.clone());
     sending.secret = write.secret;
-    Ok(sending.run().await?.map_or(Placed::Here, Placed::Ran))
+    Ok(sending
+        .run()
+        .await?
+        .map_or(StatementPlace::Here, StatementPlace::Ran))
 }
 
 struct StatementSender<'a> {

@@ -17,7 +17,7 @@ use tokio::sync::OnceCell;
 
 use super::check::{CheckReport, check};
 use super::jobs::{self, JobStart};
-use super::placement::{Placed, place};
+use super::placement::{StatementPlace, place};
 use super::{Script, ScriptFile, ScriptPart, Step};
 use crate::context::{Context, Engine};
 use crate::delegation::DelegatedStatement;
@@ -356,7 +356,8 @@ impl Context {
         step: Step,
         mut retry_key: Option<(String, Digest)>,
     ) -> Result<Outcome> {
-        if let Placed::Ran(mut outcome) = place(self, &step, &mut retry_key).boxed().await? {
+        if let StatementPlace::Ran(mut outcome) = place(self, &step, &mut retry_key).boxed().await?
+        {
             if let Some(session) = outcome.session.take() {
                 self.session = Session::decode(Some(&session))?;
             }

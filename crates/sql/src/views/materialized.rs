@@ -10,7 +10,7 @@ use tidegate_apply::STATISTICS_COLUMNS;
 use tidegate_change::spec::ResolvedSpec;
 use tidegate_change::spec::alter::alter;
 use tidegate_change::{Code, Error, Result, TableSpec};
-use tidegate_engine::Embedded;
+use tidegate_engine::TableEngine;
 use tidegate_engine::access::Permission;
 use tidegate_engine::lineage::{VIEW_DEFINITION, VIEW_TEXT};
 use tidegate_expression::spark::AnsiMode;
@@ -265,7 +265,11 @@ pub(crate) async fn create(
 }
 
 /// Takes back a definition whose query has failed, unless another statement has replaced it since.
-async fn restore_definition(writer: &Embedded, old: &TableSpec, failed: &TableSpec) -> Result<()> {
+async fn restore_definition(
+    writer: &TableEngine,
+    old: &TableSpec,
+    failed: &TableSpec,
+) -> Result<()> {
     let derive = |stored: &ResolvedSpec| {
         let mut spec = stored.spec.clone();
         if spec.properties == failed.properties {
@@ -277,7 +281,7 @@ async fn restore_definition(writer: &Embedded, old: &TableSpec, failed: &TableSp
 }
 
 /// Gives a view's table a new spec. Returns false, and changes nothing, if the table must be replaced instead.
-async fn alter_in_place(writer: &Embedded, spec: &TableSpec) -> Result<bool> {
+async fn alter_in_place(writer: &TableEngine, spec: &TableSpec) -> Result<bool> {
     let is_altered = AtomicBool::new(false);
     let derive = |stored: &ResolvedSpec| {
         // Rows that stay are not tested, so new rules need a new table too.

@@ -13,7 +13,7 @@ use tidegate_engine::lineage::{
 };
 use tidegate_engine::statements::ViewCounts;
 use tidegate_engine::views::schedule;
-use tidegate_engine::{Embedded, Reader};
+use tidegate_engine::{Reader, TableEngine};
 use tidegate_query::Scan;
 
 use super::columns::{Columns, match_columns};
@@ -41,7 +41,7 @@ pub(crate) struct ViewQuery {
     /// The spec of the table that a refresh replaces, because its types are outdated.
     pub(super) replaced: Option<TableSpec>,
     /// Set during a refresh, which then shares the snapshots that the coordinator keeps in memory.
-    pub(super) writer: Option<Arc<Embedded>>,
+    pub(super) writer: Option<Arc<TableEngine>>,
 }
 
 #[derive(Clone, Debug)]

@@ -16,7 +16,7 @@ use tidegate_change::{Code, Error, Result};
 pub use tidegate_engine::lineage::FLOW_PREFIX;
 use tidegate_engine::memory::{ReadBuffer, StagingTurn};
 use tidegate_engine::statements::ViewCounts;
-use tidegate_engine::{Embedded, HostNode, Reader, Sink};
+use tidegate_engine::{HostNode, Reader, Sink, TableEngine};
 use tidegate_query::Rows;
 
 pub use foreground::Foreground;
@@ -92,7 +92,7 @@ pub struct Host {
 impl Host {
     /// A local data directory.
     #[must_use]
-    pub fn embedded(embedded: Arc<Embedded>) -> Self {
+    pub fn embedded(embedded: Arc<TableEngine>) -> Self {
         Self {
             sink: Sink::embedded(embedded),
             is_embedded: true,

@@ -9,7 +9,7 @@ use tidegate_change::spec::Dialect;
 use tidegate_change::{Code, Error, Result};
 use tidegate_cluster::format::Feature;
 use tidegate_cluster::metadata::PipelineRecord;
-use tidegate_engine::Embedded;
+use tidegate_engine::TableEngine;
 use tidegate_engine::reader::resolved_spec;
 
 use super::{StreamSpec, pattern};
@@ -55,7 +55,7 @@ impl StreamSpec {
     ///
     /// # Errors
     /// If the metadata or a table's spec cannot be read.
-    pub async fn with_stored_dialects(mut self, tables: &Embedded) -> Result<Self> {
+    pub async fn with_stored_dialects(mut self, tables: &TableEngine) -> Result<Self> {
         let state = tables.cluster().state().await?;
         let record = state.pipelines.get(self.name());
         self.defaults_to_spark = defaults_to_spark(record.map(|record| &**record), state.protocol)?;

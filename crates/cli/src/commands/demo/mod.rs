@@ -17,7 +17,7 @@ use tidegate_change::quoting::shell_word;
 use tidegate_change::{BatchResult, Code, Error, Result, TableSpec};
 use tidegate_query::output::{OutputFormat, row_writer};
 use tidegate_query::{FeedBounds, ReadOptions, Rows};
-use tidegate_server::{ApplyOptions, Embedded, Reader, SourceArgument};
+use tidegate_server::{ApplyOptions, Reader, SourceArgument, TableEngine};
 
 use crate::context::Context;
 use crate::render;
@@ -127,7 +127,7 @@ fn write_files(directory: &Path) -> Result<Vec<PathBuf>> {
 }
 
 /// Creates the table, or makes sure that the one that is there is the example's.
-async fn create(embedded: &Embedded, yaml: &str) -> Result<bool> {
+async fn create(embedded: &TableEngine, yaml: &str) -> Result<bool> {
     let spec = TableSpec::from_yaml(yaml)?;
     match embedded.create_table(spec.clone()).await {
         Ok(_) => Ok(true),

@@ -11,14 +11,14 @@ use tidegate_apply::job::{Activity, WaitCause};
 use tidegate_change::Result;
 use tidegate_cluster::BatchRequest;
 
-use crate::embedded::Embedded;
+use crate::embedded::TableEngine;
 use crate::runtime::{pause, within};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// The longest delay of a batch, so that a hanging job cannot stop the stream.
 const DELAY_MAX: Duration = Duration::from_secs(60);
 
-impl Embedded {
+impl TableEngine {
     /// Waits until compaction has caught up with the tables of a batch.
     pub(crate) async fn wait_for_compaction(&self, requests: &[BatchRequest]) {
         let Some(background) = self.scheduling.background().upgrade() else {

@@ -13,7 +13,7 @@ use tidegate_iceberg::{Entry, EntryLocation, shared_location_warning};
 
 use super::iceberg::ever_had_iceberg;
 use super::{has_warning, spec_of};
-use crate::embedded::Embedded;
+use crate::embedded::TableEngine;
 use crate::lake::Lake;
 use crate::reader::Reader;
 
@@ -148,7 +148,7 @@ impl EntryFiles {
     }
 }
 
-impl Embedded {
+impl TableEngine {
     /// Withdraws `SHARED_ICEBERG_LOCATION` once the table's entries have moved.
     pub(super) async fn note_moved_entries(&self, table: &str) -> Result<()> {
         let code = WarningCode::SharedIcebergLocation;

@@ -25,7 +25,7 @@ use tokio::sync::{OwnedMutexGuard, Semaphore};
 use super::catalogs::Catalogs;
 use super::entry_files::EntryFiles;
 use super::spec_of;
-use crate::embedded::{Embedded, OpenOptions};
+use crate::embedded::{OpenOptions, TableEngine};
 use crate::lake::Lake;
 use crate::reader::Reader;
 
@@ -458,7 +458,7 @@ impl Publications {
     }
 }
 
-impl Embedded {
+impl TableEngine {
     /// To be called after a commit that is neither a batch nor a compaction.
     pub fn after_commit<'a>(&'a self, table: &'a str) -> BoxFuture<'a, ()> {
         Box::pin(async move {

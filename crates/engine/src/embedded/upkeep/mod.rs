@@ -1,10 +1,10 @@
 //! Upkeep of tables: what batches leave to be done.
 //!
-//! - [`Embedded::keep_up`]: after a batch, whatever is due: `checkpoint` by the size of the log, vacuum by
+//! - [`TableEngine::keep_up`]: after a batch, whatever is due: `checkpoint` by the size of the log, vacuum by
 //!   `schedule`. Vacuum keeps the changes that are `unread`.
 //! - `optimize` compacts, and `back_pressure` delays batches while that is behind.
-//! - [`Embedded::publish`]: Iceberg metadata and `catalogs`, after every commit; `publishing` coalesces it on a node.
-//! - [`Embedded::vacuum`], [`Reader::verify`]: by hand.
+//! - [`TableEngine::publish`]: Iceberg metadata and `catalogs`, after every commit; `publishing` coalesces it on a node.
+//! - [`TableEngine::vacuum`], [`Reader::verify`]: by hand.
 //!
 //! Nothing here changes rows, and a batch never fails because of it.
 
@@ -35,7 +35,7 @@ use tidegate_cluster::{JobKind, JobSize, LocalWorkers, Stores, VacuumReport, Wor
 use tidegate_delta::{DeltaLog, TableSnapshot};
 use tokio::sync::Semaphore;
 
-use crate::embedded::Embedded;
+use crate::embedded::TableEngine;
 use crate::reader::Reader;
 use crate::reader::description::resolved_spec;
 use checkpoint::{Backlogs, CheckpointBackoff};
@@ -89,7 +89,7 @@ pub struct VerifyOptions {
     pub spill: PathBuf,
 }
 
-impl Embedded {
+impl TableEngine {
     /// Deletes files and log entries that no version inside retention needs; a dry run only says which.
     ///
     /// # Errors

@@ -14,7 +14,7 @@ use tidegate_delta::TableDefinition;
 use tidegate_delta::properties::STATS_COLUMNS;
 use tokio::sync::watch;
 
-use crate::embedded::Embedded;
+use crate::embedded::TableEngine;
 use crate::reader::description::resolved_spec;
 use crate::runtime::WorkThreads;
 
@@ -106,7 +106,7 @@ impl Optimized {
     }
 }
 
-impl Embedded {
+impl TableEngine {
     /// Merges small files of a table and drops dead rows; with `full`, rewrites all of it.
     ///
     /// # Errors
@@ -311,7 +311,7 @@ impl Embedded {
 /// files of the batches that arrive meanwhile.
 #[derive(Clone, Debug)]
 pub struct BackgroundUpkeep {
-    pub(crate) embedded: Arc<Embedded>,
+    pub(crate) embedded: Arc<TableEngine>,
     pub(crate) threads: Arc<WorkThreads>,
     /// Threads that do not hold up batches.
     pub(crate) behind: Arc<WorkThreads>,
@@ -391,7 +391,7 @@ impl BackgroundUpkeep {
     /// # Errors
     /// `IO` if threads cannot be started.
     pub fn of(
-        embedded: &Arc<Embedded>,
+        embedded: &Arc<TableEngine>,
         threads: impl FnOnce() -> Result<Arc<WorkThreads>>,
     ) -> Result<Arc<Self>> {
         let mut current = embedded.scheduling.background();
@@ -407,7 +407,7 @@ impl BackgroundUpkeep {
         Ok(started)
     }
 
-    fn new(embedded: Arc<Embedded>, threads: Arc<WorkThreads>) -> Result<Self> {
+    fn new(embedded: Arc<TableEngine>, threads: Arc<WorkThreads>) -> Result<Self> {
         let all = embedded.compaction_bounds();
         let short = CompactionBounds {
             rows_max: all.rows_max.min(WAITED_ROWS_MAX),
@@ -603,7 +603,7 @@ mod tests {
     use super::*;
     use crate::embedded::OpenOptions;
 
-    async fn create_with_batch_job(embedded: &Embedded, name: &str) {
+    async fn create_with_batch_job(embedded: &TableEngine, name: &str) {
         let spec = format!("name: {name}\nkeys: [id]\nsequence_by: seq\n");
         let spec = TableSpec::from_yaml(&spec).unwrap();
         embedded.create_table(spec).await.unwrap();
@@ -628,7 +628,7 @@ mod tests {
     #[tokio::test]
     async fn a_lane_is_filled_only_if_each_of_several_runners_has_a_batch_job() {
         let directory = tempfile::tempdir().unwrap();
-        let opened = Embedded::open(directory.path(), OpenOptions::default());
+        let opened = TableEngine::open(directory.path(), OpenOptions::default());
         let embedded = Arc::new(opened.await.unwrap());
         create_with_batch_job(&embedded, "first").await;
         create_with_batch_job(&embedded, "second").await;

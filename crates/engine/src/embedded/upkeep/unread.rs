@@ -6,7 +6,7 @@ use tidegate_cluster::coordinator::UNREAD_DAYS_MAX;
 use tidegate_cluster::metadata::{PIPELINE_PREFIX, State, TableId};
 
 use super::spec_of;
-use crate::embedded::Embedded;
+use crate::embedded::TableEngine;
 
 /// How far a flow or pipeline has read a feed for one of its tables.
 pub(crate) struct FeedOffset<'a> {
@@ -54,7 +54,7 @@ impl SlowestReader {
     }
 }
 
-impl Embedded {
+impl TableEngine {
     pub(super) async fn slowest_reader(&self, table: &str) -> Result<Option<SlowestReader>> {
         let (id, _) = self.cluster().table_named(table).await?;
         let state = self.member().state();

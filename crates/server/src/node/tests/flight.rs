@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 use tidegate_change::Code;
 use tidegate_cluster::LocalWorkers;
-use tidegate_engine::{ApplyOptions, Embedded, OpenOptions, SourceArgument};
+use tidegate_engine::{ApplyOptions, OpenOptions, SourceArgument, TableEngine};
 use tidegate_rpc::flight::PutAnswer;
 use tidegate_rpc::status::error_of;
 use tidegate_rpc::v1;
@@ -169,7 +169,7 @@ async fn files_in_pieces_are_the_batch_that_they_are_on_disk() {
         wait_lock: true,
         ..OpenOptions::default()
     };
-    let embedded = Embedded::open(&dir.path().join("data"), options)
+    let embedded = TableEngine::open(&dir.path().join("data"), options)
         .await
         .unwrap();
     let sources = ["a.jsonl", "b.jsonl"]

@@ -11,7 +11,7 @@ use tidegate_cluster::grpc_methods;
 use tidegate_cluster::metadata::TableStatus;
 use tidegate_engine::access::{Caller, Permission};
 use tidegate_engine::reader::tickets;
-use tidegate_engine::{Embedded, HistoryLine, TableDescription};
+use tidegate_engine::{HistoryLine, TableDescription, TableEngine};
 use tidegate_rpc::batch::version_message;
 use tidegate_rpc::flight::{ChangesTicket, ReadTicket, RejectsTicket, Ticket};
 use tidegate_rpc::status::{status_of, status_of_field};
@@ -43,7 +43,7 @@ impl TableApi {
     async fn change<T, F>(
         &self,
         metadata: &MetadataMap,
-        change: impl FnOnce(Arc<Embedded>) -> F,
+        change: impl FnOnce(Arc<TableEngine>) -> F,
     ) -> Result<T, Status>
     where
         T: Send + 'static,
@@ -324,7 +324,7 @@ fn changes_ticket(asked: &v1::ReadChangesRequest) -> ChangesTicket {
 }
 
 async fn list_tables(
-    embedded: &Embedded,
+    embedded: &TableEngine,
     request: &Request<v1::ListTablesRequest>,
 ) -> Result<v1::ListTablesResponse> {
     let (caller, asked) = (Caller::of(request.extensions())?, request.get_ref());
@@ -362,7 +362,7 @@ async fn list_tables(
 }
 
 async fn list_history(
-    embedded: &Embedded,
+    embedded: &TableEngine,
     asked: &v1::ListTableHistoryRequest,
 ) -> Result<v1::ListTableHistoryResponse> {
     let below: Option<u64> = page::place(&asked.page_token)?;

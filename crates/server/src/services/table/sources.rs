@@ -1,7 +1,7 @@
 //! The calls about the sources of numbered batches, and their replays.
 
 use tidegate_change::{BatchId, Code, Error, Result, Warning, WarningCode};
-use tidegate_engine::Embedded;
+use tidegate_engine::TableEngine;
 use tidegate_rpc::status::status_of;
 use tidegate_rpc::v1;
 use tonic::{Request, Response, Status};
@@ -47,7 +47,7 @@ impl TableApi {
 }
 
 async fn list(
-    embedded: &Embedded,
+    embedded: &TableEngine,
     request: &v1::ListTableSourcesRequest,
 ) -> Result<v1::ListTableSourcesResponse> {
     let first: String = page::place(&request.page_token)?.unwrap_or_default();
@@ -64,7 +64,7 @@ async fn list(
 }
 
 async fn warn_of_replay(
-    embedded: &Embedded,
+    embedded: &TableEngine,
     request: v1::ReportReplayMismatchRequest,
 ) -> Result<()> {
     let table = &request.table;

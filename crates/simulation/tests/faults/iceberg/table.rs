@@ -11,7 +11,7 @@ use tidegate_change::clock::{SystemClock, SystemRandom};
 use tidegate_change::{Clock, Result, TableSpec, TableVersion};
 use tidegate_delta::store::{Step, StepHook, StepKind};
 use tidegate_delta::{DeltaLog, TableRoot, TableSnapshot};
-use tidegate_engine::{ApplyOptions, Embedded, OpenOptions, SourceArgument};
+use tidegate_engine::{ApplyOptions, OpenOptions, SourceArgument, TableEngine};
 use tidegate_iceberg::{Published, Publisher};
 use tidegate_simulation::drivers::embedded::{SetClock, runtime};
 use tidegate_simulation::faults::FaultHook;
@@ -66,7 +66,7 @@ pub(super) struct Table {
     /// The URL of the root in Iceberg files.
     pub(super) location: String,
     directory: PathBuf,
-    embedded: Embedded,
+    embedded: TableEngine,
     clock: Arc<SetClock>,
     steps: Arc<IcebergSteps>,
 }
@@ -106,7 +106,9 @@ impl Table {
         let data = directory.join("data");
         let root = data.join("lake").join(TABLE);
         Self {
-            embedded: runtime().block_on(Embedded::open(&data, options)).unwrap(),
+            embedded: runtime()
+                .block_on(TableEngine::open(&data, options))
+                .unwrap(),
             location: format!("file://{}", root.display()),
             root: TableRoot::local(root),
             directory,

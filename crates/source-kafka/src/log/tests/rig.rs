@@ -12,7 +12,7 @@ use tempfile::TempDir;
 use tidegate_change::spec::SourceFormat;
 use tidegate_change::{Code, Result, TableVersion};
 use tidegate_cluster::metadata::PipelineChange;
-use tidegate_engine::{Embedded, OpenOptions};
+use tidegate_engine::{OpenOptions, TableEngine};
 use tidegate_query::ReadOptions;
 use tidegate_rpc::v1;
 use tidegate_stream::checkpoint::Checkpoint;
@@ -53,7 +53,7 @@ pub(super) struct Rig {
 impl Rig {
     pub(super) async fn new() -> Self {
         let directory = TempDir::new().unwrap();
-        let embedded = Box::pin(Embedded::open(directory.path(), OpenOptions::default())).await;
+        let embedded = Box::pin(TableEngine::open(directory.path(), OpenOptions::default())).await;
         Self {
             log: FakeLog::default(),
             host: Host::embedded(Arc::new(embedded.unwrap())),
@@ -131,7 +131,7 @@ impl Rig {
         }
     }
 
-    pub(super) fn tables(&self) -> &Embedded {
+    pub(super) fn tables(&self) -> &TableEngine {
         self.host.sink.tables()
     }
 

@@ -1,1 +1,1 @@
-version = "0.7.0"
+version = "0.8.0"

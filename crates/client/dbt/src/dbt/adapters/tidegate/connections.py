@@ -179,7 +179,7 @@ class TidegateConnectionManager(SQLConnectionManager):
         return AdapterResponse(", ".join(parts) or "OK", rows_affected=count)
 
     def cancel(self, connection: Connection) -> None:
-        """The server runs a statement that writes to its end, so dbt waits for it."""
+        """dbt waits for a running statement, which `tidegate job cancel` can stop."""
 
     def begin(self) -> None:
         """There are no transactions."""

@@ -1,0 +1,134 @@
+//! `tidegate upgrade --check`: what this release will do to the tables, pipelines and settings of an earlier one.
+//!
+//! This file reads them and prints the result. `findings` decides, and `warning_rules` has what each stored warning predicts.
+
+mod findings;
+mod warning_rules;
+
+use std::collections::BTreeSet;
+
+use clap::Args;
+use serde_json::json;
+use tidegate_change::quoting::printable;
+use tidegate_change::{Error, Result};
+use tidegate_query::output::OutputFormat;
+use tidegate_server::{Config, PROTOCOL_MIN};
+
+use self::findings::{StoredPipeline, UpgradeEffect, UpgradeFinding};
+use super::{pipeline, serve};
+use crate::context::Context;
+use crate::render;
+
+/// Arguments of `upgrade`.
+#[derive(Debug, Args)]
+pub(crate) struct UpgradeArguments {
+    /// Only report. The upgrade itself is to start this binary.
+    #[arg(long, required = true)]
+    check: bool,
+}
+
+pub(crate) async fn run(context: &Context, _: UpgradeArguments) -> Result<()> {
+    let mut found = settings(context).await?;
+
+    let backend = context.backend();
+    let mut tables = Vec::new();
+    for listed in backend.list_tables().await? {
+        match backend.describe_table(&listed.name).await {
+            Ok(table) => tables.push(table),
+            Err(error) => found.push(unread(format!("table {}", listed.name), &error)),
+        }
+    }
+
+    let mut pipelines = Vec::new();
+    for status in pipeline::list(context).await? {
+        let file = pipeline::definition(context, &status.name).await.and_then(|json| {
+            serde_json::from_str(&json).map_err(|e| Error::corrupt("invalid stored pipeline file").with_source(e))
+        });
+        let file = file.unwrap_or_else(|error| {
+            found.push(unread(format!("pipeline {}", status.name), &error));
+            json!({})
+        });
+        pipelines.push(StoredPipeline { status, file });
+    }
+
+    found.extend(findings::of_lake(&tables, &pipelines));
+    found.sort_by_key(|finding| finding.effect);
+    let pause = BTreeSet::from_iter(found.iter().flat_map(|finding| &finding.pause));
+    if context.format == OutputFormat::Table {
+        render::text(context, &report(&found, &pause))?;
+    } else {
+        render::object(context, &json!({"pause": pause, "findings": found}))?;
+    }
+
+    context.say(&format!(
+        "checked {} tables and {} pipelines; acknowledged warnings and your own programs are not covered, so read the changelog too",
+        tables.len(),
+        pipelines.len()
+    ));
+    if context.config.is_none() {
+        context.say("to check a node's settings too, pass its file with --config, in its environment");
+    }
+    Ok(())
+}
+
+fn unread(subject: String, error: &Error) -> UpgradeFinding {
+    UpgradeFinding::new(UpgradeEffect::Unchecked, subject, &error.to_string())
+}
+
+async fn settings(context: &Context) -> Result<Vec<UpgradeFinding>> {
+    let mut found = Vec::new();
+    if let Some(client) = context.cluster()
+        && client.cluster_status().await?.protocol < PROTOCOL_MIN
+    {
+        let message = "a node of this release cannot join it yet";
+        found.push(UpgradeFinding::new(UpgradeEffect::Refuses, "the cluster".to_owned(), message).before("run `tidegate cluster upgrade` on 0.7.0, or stop all nodes for the upgrade"));
+    }
+
+    let Some(path) = &context.config else {
+        return Ok(found);
+    };
+    let subject = format!("the settings in {}", path.display());
+    let loaded = serve::load(context, serve::NodeOptions::default());
+    match loaded.and_then(|config| serve::check_variables(&config).map(|_| config)) {
+        Err(error) => {
+            let finding = UpgradeFinding::new(UpgradeEffect::Refuses, subject, &error.to_string());
+            found.push(finding.before(error.hint().unwrap_or("correct the setting")));
+        }
+        Ok(config) if config.auth == Config::default().auth && !config.insecure_dev => {
+            let message = "the node has no `auth`, so it admits only its own user and root";
+            let step = "set `auth: {anonymous_roles: [admin]}` when you install the new binary";
+            found.push(UpgradeFinding::new(UpgradeEffect::Refuses, subject, message).before(step));
+        }
+        Ok(_) => {}
+    }
+    Ok(found)
+}
+
+fn report(found: &[UpgradeFinding], pause: &BTreeSet<&String>) -> String {
+    if found.is_empty() {
+        return "Nothing that is stored will be rewritten, stopped or refused.\n".to_owned();
+    }
+
+    let mut lines = Vec::new();
+    for group in found.chunk_by(|left, right| left.effect == right.effect) {
+        lines.push(format!("{}:", group[0].effect.heading()));
+        for finding in group {
+            lines.push(format!("  {}: {}", finding.subject, finding.message));
+            if !finding.readers.is_empty() {
+                lines.push(format!("    read by: {}", finding.readers.join(", ")));
+            }
+            let steps = [("to keep, before", &finding.before), ("to keep, after", &finding.after), ("repair", &finding.repair)];
+            for (label, steps) in steps {
+                lines.extend(steps.iter().map(|step| format!("    {label}: {step}")));
+            }
+        }
+        lines.push(String::new());
+    }
+
+    lines.push("Take the steps \"before\" with the earlier release, and those \"after\" once the upgrade is complete.".to_owned());
+    if !pause.is_empty() {
+        lines.push("If you take a step \"after\", keep these pipelines from running until then:".to_owned());
+        lines.extend(pause.iter().map(|name| format!("  tidegate pipeline pause {name}")));
+    }
+    lines.iter().map(|line| printable(line) + "\n").collect()
+}
