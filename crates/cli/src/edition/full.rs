@@ -13,11 +13,11 @@ use tidegate_server::{OpenOptions, Reader, TableEngine};
 
 pub(crate) use tidegate_pipeline::derived::local_feed_position;
 
-pub(crate) use crate::commands::upgrade::{UpgradeArguments, run as upgrade};
 pub(crate) use crate::commands::pipeline::{
     Mirror, Noun as Pipeline, apply_feed, mirror, run as pipeline,
 };
 pub(crate) use crate::commands::sql::{Arguments as Sql, query, run as sql};
+pub(crate) use crate::commands::upgrade::{UpgradeArguments, run as upgrade};
 
 use crate::arguments::Command;
 use crate::commands::pipeline;

@@ -87,52 +87,101 @@ struct TableSurvey<'a> {
     pipelines: &'a [StoredPipeline],
 }
 
-pub(super) fn of_lake(tables: &[TableDescription], pipelines: &[StoredPipeline]) -> Vec<UpgradeFinding> {
+pub(super) fn of_lake(
+    tables: &[TableDescription],
+    pipelines: &[StoredPipeline],
+) -> Vec<UpgradeFinding> {
     let mut found = Vec::from_iter(pipelines.iter().flat_map(of_pipeline));
     let message = "of two events with one key and sequence, the later one wins, instead of the one with the greater values";
-    let mut ties = UpgradeFinding::new(UpgradeEffect::Changes, "tables with `sequence_by`".to_owned(), message);
+    let mut ties = UpgradeFinding::new(
+        UpgradeEffect::Changes,
+        "tables with `sequence_by`".to_owned(),
+        message,
+    );
 
     for table in tables {
-        let survey = TableSurvey { table, tables, pipelines };
+        let survey = TableSurvey {
+            table,
+            tables,
+            pipelines,
+        };
         found.extend(survey.of_spec());
-        found.extend(table.warnings.iter().flat_map(|lasting| survey.of_warning(&lasting.warning)));
+        found.extend(
+            table
+                .warnings
+                .iter()
+                .flat_map(|lasting| survey.of_warning(&lasting.warning)),
+        );
 
         let spec = &table.spec.spec;
         if spec.ties.is_none() && spec.ties() == Ties::LaterBatch && spec.follows_changes() {
-            survey.keep_after(&mut ties, survey.set_property("tidegate.ties", "greatest_value"));
+            survey.keep_after(
+                &mut ties,
+                survey.set_property("tidegate.ties", "greatest_value"),
+            );
         }
     }
 
     found.extend((!ties.after.is_empty()).then_some(ties));
     // A table stores several warnings of one code, each with its own position.
-    found.dedup_by(|left, right| (left.effect, &left.subject, &left.message) == (right.effect, &right.subject, &right.message));
+    found.dedup_by(|left, right| {
+        (left.effect, &left.subject, &left.message)
+            == (right.effect, &right.subject, &right.message)
+    });
     found
 }
 
 fn of_pipeline(StoredPipeline { status, file }: &StoredPipeline) -> Vec<UpgradeFinding> {
-    let finding = |effect, message| UpgradeFinding::new(effect, format!("pipeline {}", status.name), message);
+    let finding =
+        |effect, message| UpgradeFinding::new(effect, format!("pipeline {}", status.name), message);
     let source = &file["source"];
     let mut found = Vec::new();
 
-    if (source["postgres"].is_object() || source["mysql"].is_object()) && file["verify"]["repair"].is_null() {
+    if (source["postgres"].is_object() || source["mysql"].is_object())
+        && file["verify"]["repair"].is_null()
+    {
         let message = "verification repairs its tables, which undoes your own edits; a table with extra rows halts first";
-        found.push(finding(UpgradeEffect::Changes, message).before("set `verify: {repair: false}` in its file, and store or run that"));
+        found.push(
+            finding(UpgradeEffect::Changes, message)
+                .before("set `verify: {repair: false}` in its file, and store or run that"),
+        );
     }
     if source["kafka"].is_object() && source["format"] == "flat" {
         let message = "a tombstone deletes its key, instead of being skipped";
-        found.push(finding(UpgradeEffect::Changes, message).before("if its tombstones are not deletes, filter them out at the source"));
+        found.push(
+            finding(UpgradeEffect::Changes, message)
+                .before("if its tombstones are not deletes, filter them out at the source"),
+        );
     }
-    if status.warnings.iter().any(|warning| warning.code == "UNVERIFIED_SERVER_KEY") {
+    if status
+        .warnings
+        .iter()
+        .any(|warning| warning.code == "UNVERIFIED_SERVER_KEY")
+    {
         let message = "its login no longer trusts the key that MySQL sends without TLS";
-        found.push(finding(UpgradeEffect::Refuses, message).before("use TLS, or add `get-server-public-key=1` to its URL"));
+        found.push(
+            finding(UpgradeEffect::Refuses, message)
+                .before("use TLS, or add `get-server-public-key=1` to its URL"),
+        );
     }
     found
 }
 
 impl TableSurvey<'_> {
-    fn finding(&self, effect: UpgradeEffect, column: Option<&str>, message: &str) -> UpgradeFinding {
-        let column = column.map(|name| format!(", column {name}")).unwrap_or_default();
-        UpgradeFinding::new(effect, format!("table {}{column}", self.table.name), message)
+    fn finding(
+        &self,
+        effect: UpgradeEffect,
+        column: Option<&str>,
+        message: &str,
+    ) -> UpgradeFinding {
+        let column = column
+            .map(|name| format!(", column {name}"))
+            .unwrap_or_default();
+        UpgradeFinding::new(
+            effect,
+            format!("table {}{column}", self.table.name),
+            message,
+        )
     }
 
     fn of_spec(&self) -> Vec<UpgradeFinding> {
@@ -141,22 +190,35 @@ impl TableSurvey<'_> {
         let mut found = Vec::new();
 
         for name in spec.sequence_by.iter().flat_map(|by| by.names()) {
-            let is_text = resolved.find_column(name).is_some_and(|known| known.column.type_name == "string");
+            let is_text = resolved
+                .find_column(name)
+                .is_some_and(|known| known.column.type_name == "string");
             if is_text && !spec.declares(name) {
                 let message = "this sequence compares as a number or a time once its text does not sort, and the watermark and \
                                the bounds of row versions then get that type";
                 let mut finding = self.finding(UpgradeEffect::Rewrites, Some(name), message);
                 let bounds = ["__START_AT", "__END_AT", "deleted_at"];
-                if spec.is_soft_delete() || resolved.layout().is_ok_and(|layout| layout.history.is_some()) {
+                if spec.is_soft_delete()
+                    || resolved
+                        .layout()
+                        .is_ok_and(|layout| layout.history.is_some())
+                {
                     finding.readers = self.readers(&bounds);
                 }
-                found.push(finding.before("declare the column as `string` under `schema`, with `table alter`"));
+                found.push(
+                    finding.before(
+                        "declare the column as `string` under `schema`, with `table alter`",
+                    ),
+                );
             }
         }
 
         if !spec.mask.is_empty() && !spec.properties.contains_key(STRICT_HIDING) {
             let message = "a new column that may be a renamed hidden one stops the table, instead of being stored in clear text";
-            found.push(self.finding(UpgradeEffect::Stops, None, message).before(&self.set_property(STRICT_HIDING, "false")));
+            found.push(
+                self.finding(UpgradeEffect::Stops, None, message)
+                    .before(&self.set_property(STRICT_HIDING, "false")),
+            );
         }
         found
     }
@@ -164,27 +226,45 @@ impl TableSurvey<'_> {
     fn of_warning(&self, warning: &Warning) -> Vec<UpgradeFinding> {
         let spec = &self.table.spec.spec;
         let column = warning.column.as_deref();
-        let is_fixed = column.is_some_and(|name| spec.keys.iter().chain(&spec.partition_by).any(|fixed| fixed == name));
+        let is_fixed = column.is_some_and(|name| {
+            spec.keys
+                .iter()
+                .chain(&spec.partition_by)
+                .any(|fixed| fixed == name)
+        });
         let table = warning_rules::TableTraits {
             is_mirrored: spec.source.format == SourceFormat::Postgres,
-            keeps_rows: spec.mode == TableMode::Append || spec.on_truncate == Some(OnTruncate::Ignore),
+            keeps_rows: spec.mode == TableMode::Append
+                || spec.on_truncate == Some(OnTruncate::Ignore),
             is_fixed_column: is_fixed,
         };
         let mut found = Vec::new();
 
         if let Some((effect, message, step)) = warning_rules::prediction(&warning.code, table) {
-            let mut finding = self.finding(effect, column, &format!("{message} ({})", warning.code));
+            let mut finding =
+                self.finding(effect, column, &format!("{message} ({})", warning.code));
             if warning.is(WarningCode::NumericAsString) {
                 finding.readers = self.readers(column.as_slice());
             }
-            let acknowledge = |code: &str| format!("tidegate table acknowledge {} --code {code}", self.table.name);
+            let acknowledge = |code: &str| {
+                format!(
+                    "tidegate table acknowledge {} --code {code}",
+                    self.table.name
+                )
+            };
             match step {
                 KeepStep::Acknowledge => finding.before.push(acknowledge(&warning.code)),
                 KeepStep::Advice(text) => finding.before.push(text.to_owned()),
                 KeepStep::Accept(code) => self.keep_after(&mut finding, acknowledge(code.as_str())),
-                KeepStep::Set(field, value) => self.keep_after(&mut finding, self.set_property(&format!("tidegate.{field}"), value)),
+                KeepStep::Set(field, value) => self.keep_after(
+                    &mut finding,
+                    self.set_property(&format!("tidegate.{field}"), value),
+                ),
                 KeepStep::AllowNull => {
-                    let clause = format!("ALTER COLUMN {} DROP NOT NULL", suggested_name(column.unwrap_or("COLUMN")));
+                    let clause = format!(
+                        "ALTER COLUMN {} DROP NOT NULL",
+                        suggested_name(column.unwrap_or("COLUMN"))
+                    );
                     self.keep_after(&mut finding, self.alter(&clause));
                 }
             }
@@ -192,7 +272,11 @@ impl TableSurvey<'_> {
         }
 
         if let Some((damage, repair)) = warning_rules::damage(&warning.code, table) {
-            let mut finding = self.finding(UpgradeEffect::WrongRows, column, &format!("{damage} ({})", warning.code));
+            let mut finding = self.finding(
+                UpgradeEffect::WrongRows,
+                column,
+                &format!("{damage} ({})", warning.code),
+            );
             finding.repair.push(repair.to_owned());
             found.push(finding);
         }
@@ -202,7 +286,10 @@ impl TableSurvey<'_> {
     fn keep_after(&self, finding: &mut UpgradeFinding, step: String) {
         finding.after.push(step);
         for pipeline in self.pipelines.iter().map(|pipeline| &pipeline.status) {
-            let writes = pipeline.tables.iter().any(|target| target.table == self.table.name);
+            let writes = pipeline
+                .tables
+                .iter()
+                .any(|target| target.table == self.table.name);
             if writes && !finding.pause.contains(&pipeline.name) {
                 finding.pause.push(pipeline.name.clone());
             }
@@ -215,7 +302,10 @@ impl TableSurvey<'_> {
 
     fn alter(&self, clause: &str) -> String {
         let table = Vec::from_iter(self.table.name.split('.').map(suggested_name)).join(".");
-        format!("tidegate sql {}", shell_word(&format!("ALTER TABLE {table} {clause}")))
+        format!(
+            "tidegate sql {}",
+            shell_word(&format!("ALTER TABLE {table} {clause}"))
+        )
     }
 
     /// The streams of the table, and the views whose query can read one of the columns; all of them if no column is given.
@@ -223,17 +313,25 @@ impl TableSurvey<'_> {
         let name = &self.table.name;
         let last_name = name.rsplit('.').next().unwrap_or(name);
         let reads = |reader: &&TableDescription| {
-            let is_input = reader.lineage.iter().any(|edge| edge.table == reader.name && edge.input == *name);
+            let is_input = reader
+                .lineage
+                .iter()
+                .any(|edge| edge.table == reader.name && edge.input == *name);
             let Some(query) = reader.spec.spec.properties.get(VIEW_DEFINITION) else {
                 return is_input;
             };
             // A logical view is never refreshed, so it has no lineage.
             let query = query.to_lowercase().replace("(*)", "");
             let mentions = |word: &str| query.contains(&word.to_lowercase());
-            let has_column = columns.is_empty() || mentions("*") || columns.iter().any(|column| mentions(column));
-            has_column && (is_input || (reader.name.starts_with(VIEW_PREFIX) && mentions(last_name)))
+            let has_column = columns.is_empty()
+                || mentions("*")
+                || columns.iter().any(|column| mentions(column));
+            has_column
+                && (is_input || (reader.name.starts_with(VIEW_PREFIX) && mentions(last_name)))
         };
         let readers = self.tables.iter().filter(reads);
-        readers.map(|reader| reader.name.trim_start_matches(VIEW_PREFIX).to_owned()).collect()
+        readers
+            .map(|reader| reader.name.trim_start_matches(VIEW_PREFIX).to_owned())
+            .collect()
     }
 }

@@ -10,9 +10,10 @@ use std::collections::BTreeSet;
 use clap::Args;
 use serde_json::json;
 use tidegate_change::quoting::printable;
-use tidegate_change::{Error, Result};
+use tidegate_change::{Code, Error, Result};
+use tidegate_engine::access::Caller;
 use tidegate_query::output::OutputFormat;
-use tidegate_server::{Config, PROTOCOL_MIN};
+use tidegate_server::{Config, PROTOCOL_MIN, TableDescription};
 
 use self::findings::{StoredPipeline, UpgradeEffect, UpgradeFinding};
 use super::{pipeline, serve};
@@ -30,10 +31,15 @@ pub(crate) struct UpgradeArguments {
 pub(crate) async fn run(context: &Context, _: UpgradeArguments) -> Result<()> {
     let mut found = settings(context).await?;
 
-    let backend = context.backend();
+    let listings = context.backend().list_tables().await?;
+    if listings.is_empty() && context.cluster().is_none() {
+        let message = format!("{}: found no tables to check", context.local.display());
+        return Err(Error::new(Code::NotFound, message)
+            .with_hint("name the data directory with --local, or a running node with --endpoint; a cluster needs the latter"));
+    }
     let mut tables = Vec::new();
-    for listed in backend.list_tables().await? {
-        match backend.describe_table(&listed.name).await {
+    for listed in listings {
+        match describe(context, &listed.name).await {
             Ok(table) => tables.push(table),
             Err(error) => found.push(unread(format!("table {}", listed.name), &error)),
         }
@@ -41,9 +47,12 @@ pub(crate) async fn run(context: &Context, _: UpgradeArguments) -> Result<()> {
 
     let mut pipelines = Vec::new();
     for status in pipeline::list(context).await? {
-        let file = pipeline::definition(context, &status.name).await.and_then(|json| {
-            serde_json::from_str(&json).map_err(|e| Error::corrupt("invalid stored pipeline file").with_source(e))
-        });
+        let file = pipeline::definition(context, &status.name)
+            .await
+            .and_then(|json| {
+                serde_json::from_str(&json)
+                    .map_err(|e| Error::corrupt("invalid stored pipeline file").with_source(e))
+            });
         let file = file.unwrap_or_else(|error| {
             found.push(unread(format!("pipeline {}", status.name), &error));
             json!({})
@@ -61,14 +70,31 @@ pub(crate) async fn run(context: &Context, _: UpgradeArguments) -> Result<()> {
     }
 
     context.say(&format!(
-        "checked {} tables and {} pipelines; acknowledged warnings and your own programs are not covered, so read the changelog too",
+        "tables: {}, pipelines: {}; acknowledged warnings and your own programs are not covered, so read the changelog too",
         tables.len(),
         pipelines.len()
     ));
+    if context.cluster().is_none() {
+        context.say("the pipelines that a node stores are checked only with --endpoint");
+    }
     if context.config.is_none() {
-        context.say("to check a node's settings too, pass its file with --config, in its environment");
+        context
+            .say("to check a node's settings too, pass its file with --config, in its environment");
     }
     Ok(())
+}
+
+/// The backend's description of a local table would store a measurement of its size.
+async fn describe(context: &Context, name: &str) -> Result<TableDescription> {
+    if context.cluster().is_some() {
+        return context.backend().describe_table(name).await;
+    }
+    let reader = context.reader()?;
+    let mut table = reader.describe(name).await?;
+    table.lineage = reader
+        .upstream(name, &Caller::unrestricted(), &|_, _| Ok(None))
+        .await?;
+    Ok(table)
 }
 
 fn unread(subject: String, error: &Error) -> UpgradeFinding {
@@ -81,7 +107,11 @@ async fn settings(context: &Context) -> Result<Vec<UpgradeFinding>> {
         && client.cluster_status().await?.protocol < PROTOCOL_MIN
     {
         let message = "a node of this release cannot join it yet";
-        found.push(UpgradeFinding::new(UpgradeEffect::Refuses, "the cluster".to_owned(), message).before("run `tidegate cluster upgrade` on 0.7.0, or stop all nodes for the upgrade"));
+        found.push(
+            UpgradeFinding::new(UpgradeEffect::Refuses, "the cluster".to_owned(), message).before(
+                "run `tidegate cluster upgrade` on 0.7.0, or stop all nodes for the upgrade",
+            ),
+        );
     }
 
     let Some(path) = &context.config else {
@@ -117,7 +147,11 @@ fn report(found: &[UpgradeFinding], pause: &BTreeSet<&String>) -> String {
             if !finding.readers.is_empty() {
                 lines.push(format!("    read by: {}", finding.readers.join(", ")));
             }
-            let steps = [("to keep, before", &finding.before), ("to keep, after", &finding.after), ("repair", &finding.repair)];
+            let steps = [
+                ("to keep, before", &finding.before),
+                ("to keep, after", &finding.after),
+                ("repair", &finding.repair),
+            ];
             for (label, steps) in steps {
                 lines.extend(steps.iter().map(|step| format!("    {label}: {step}")));
             }
@@ -127,8 +161,15 @@ fn report(found: &[UpgradeFinding], pause: &BTreeSet<&String>) -> String {
 
     lines.push("Take the steps \"before\" with the earlier release, and those \"after\" once the upgrade is complete.".to_owned());
     if !pause.is_empty() {
-        lines.push("If you take a step \"after\", keep these pipelines from running until then:".to_owned());
-        lines.extend(pause.iter().map(|name| format!("  tidegate pipeline pause {name}")));
+        lines.push(
+            "If you take a step \"after\", keep these pipelines from running until then:"
+                .to_owned(),
+        );
+        lines.extend(
+            pause
+                .iter()
+                .map(|name| format!("  tidegate pipeline pause {name}")),
+        );
     }
     lines.iter().map(|line| printable(line) + "\n").collect()
 }

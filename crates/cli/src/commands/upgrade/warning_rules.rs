@@ -27,7 +27,10 @@ pub(super) enum KeepStep {
     AllowNull,
 }
 
-pub(super) fn prediction(code: &str, table: TableTraits) -> Option<(UpgradeEffect, &'static str, KeepStep)> {
+pub(super) fn prediction(
+    code: &str,
+    table: TableTraits,
+) -> Option<(UpgradeEffect, &'static str, KeepStep)> {
     use KeepStep::{Accept, Acknowledge, Advice, AllowNull, Set};
 
     let no_null = "a value that Delta lacks stops the table, instead of becoming NULL";
@@ -37,26 +40,78 @@ pub(super) fn prediction(code: &str, table: TableTraits) -> Option<(UpgradeEffec
             "its text becomes a decimal, unless it is a foreign key; streams of the table must then restart, also Spark's",
             Acknowledge,
         ),
-        "COLUMN_INDEX" => (Rewrites, "a batch first rewrites the old files from which it deletes rows", Advice("run `tidegate optimize`")),
+        "COLUMN_INDEX" => (
+            Rewrites,
+            "a batch first rewrites the old files from which it deletes rows",
+            Advice("run `tidegate optimize`"),
+        ),
         "SET_TO_NULL" if table.is_mirrored => (Stops, no_null, Acknowledge),
         "SET_TO_NULL" => (Stops, no_null, Set("on_unrepresentable", "null")),
-        "NOT_NULL_VIOLATED" => (Stops, "an event with NULL in this column is invalid", AllowNull),
-        "DELETES_IGNORED" => (Stops, "its flow no longer stores a delete as a row", Advice("filter by `_change_type`, or select it")),
-        "HIDING_OVERRIDDEN" => (Stops, "it stores a column that the pipeline's defaults exclude", Acknowledge),
-        "MASK_UNUSED" => (Stops, "a hidden name may be a misspelling of a stored column", Advice("correct or remove the name")),
-        "UNCHECKED_KEY" => (Stops, "it halts if rows of its source share a value of `keys`", Advice("check that the key is unique")),
-        "NO_REPLICA_IDENTITY" | "CASCADE_NOT_LOGGED" if table.keeps_rows => (Stops, "it halts at a change that the log lacks", Acknowledge),
+        "NOT_NULL_VIOLATED" => (
+            Stops,
+            "an event with NULL in this column is invalid",
+            AllowNull,
+        ),
+        "DELETES_IGNORED" => (
+            Stops,
+            "its flow no longer stores a delete as a row",
+            Advice("filter by `_change_type`, or select it"),
+        ),
+        "HIDING_OVERRIDDEN" => (
+            Stops,
+            "it stores a column that the pipeline's defaults exclude",
+            Acknowledge,
+        ),
+        "MASK_UNUSED" => (
+            Stops,
+            "a hidden name may be a misspelling of a stored column",
+            Advice("correct or remove the name"),
+        ),
+        "UNCHECKED_KEY" => (
+            Stops,
+            "it halts if rows of its source share a value of `keys`",
+            Advice("check that the key is unique"),
+        ),
+        "NO_REPLICA_IDENTITY" | "CASCADE_NOT_LOGGED" if table.keeps_rows => (
+            Stops,
+            "it halts at a change that the log lacks",
+            Acknowledge,
+        ),
         "SOURCE_DDL" => (
             Stops,
             "it follows a truncate by `on_truncate`, and stops at a dropped partition or a longer key",
             Advice("set `on_truncate: ignore` to keep the rows of a truncate"),
         ),
-        "RESNAPSHOT" => (Stops, "a second snapshot fails", Accept(WarningCode::SecondSnapshot)),
-        "SHARED_KEY" => (Stops, "events of a second source table fail", Accept(WarningCode::SecondSource)),
-        "SIMILAR_COLUMN" => (Stops, "a column that seems renamed fails", Accept(WarningCode::ColumnSplit)),
-        "TEXT_ESCAPES" => (Stops, "an undeclared \\N in a CSV file fails", Accept(WarningCode::NullAsText)),
-        "EMPTY_SNAPSHOT" => (Refuses, "a snapshot of empty files fails", Advice("write a header or a `_SUCCESS` file for an empty source")),
-        "SHARED_ICEBERG_LOCATION" => (Changes, "its entry in the catalog moves to `_iceberg`", Acknowledge),
+        "RESNAPSHOT" => (
+            Stops,
+            "a second snapshot fails",
+            Accept(WarningCode::SecondSnapshot),
+        ),
+        "SHARED_KEY" => (
+            Stops,
+            "events of a second source table fail",
+            Accept(WarningCode::SecondSource),
+        ),
+        "SIMILAR_COLUMN" => (
+            Stops,
+            "a column that seems renamed fails",
+            Accept(WarningCode::ColumnSplit),
+        ),
+        "TEXT_ESCAPES" => (
+            Stops,
+            "an undeclared \\N in a CSV file fails",
+            Accept(WarningCode::NullAsText),
+        ),
+        "EMPTY_SNAPSHOT" => (
+            Refuses,
+            "a snapshot of empty files fails",
+            Advice("write a header or a `_SUCCESS` file for an empty source"),
+        ),
+        "SHARED_ICEBERG_LOCATION" => (
+            Changes,
+            "its entry in the catalog moves to `_iceberg`",
+            Acknowledge,
+        ),
         // A mirror leaves a column out on purpose, for example one that is generated from a hidden one.
         "COLUMN_SKIPPED" if table.is_mirrored => return None,
         _ => {
@@ -75,18 +130,40 @@ pub(super) fn damage(code: &str, table: TableTraits) -> Option<(&'static str, &'
         "SET_TO_NULL" if table.is_mirrored => ("values became NULL", verify),
         "CHANGES_NOT_MIRRORED" | "STATEMENT_LOGGED" => ("changes did not reach it", verify),
         _ if table.is_mirrored => return None,
-        "TIES" | "MISORDERED" | "SNAPSHOT_ORDER" | "TEXT_SEQUENCE" => ("an older event may have won", resync),
-        "TOMBSTONE_SKIPPED" | "SOURCE_DDL" | "RESNAPSHOT" | "STALE_SNAPSHOT_POSITION" => ("deleted rows may remain", resync),
-        "SET_TO_NULL" | "NULLS_LOST" | "COLUMN_SKIPPED" | "LEGACY_CALENDAR" | "WRONG_FORMAT" | "DDL_NOT_APPLIED"
-        | "SOURCE_COLUMN_DIVERGED" | "TEXT_ESCAPES" | "PARTIAL_RECORD" => ("values may be missing or wrong", resync),
-        "SHARED_KEY" => ("rows may have overwritten each other", reload),
-        "FILE_MOVED" | "INCOMPLETE_HISTORY" | "COMPACTED_DELETES" | "OFFSET_ORDER" | "REPLAY_MISMATCH" => {
-            ("events may be missing, repeated or out of order", reload)
+        "TIES" | "MISORDERED" | "SNAPSHOT_ORDER" | "TEXT_SEQUENCE" => {
+            ("an older event may have won", resync)
         }
-        "POSSIBLE_RENAME" | "SIMILAR_COLUMN" => ("a renamed column may have split in two", "merge them with `table alter --rename-column`"),
-        "EMPTY_SNAPSHOT" | "AMBIGUOUS_EXPORT" | "LATE_EXPORT" => ("an export may have been incomplete or skipped", "apply a new snapshot"),
-        "NOT_NULL_VIOLATED" => ("this NOT NULL column has NULLs", "update or delete those rows"),
-        "DELETES_IGNORED" => ("deletes were stored as rows", "drop the table, and run its flow with APPLY AS DELETE WHEN"),
+        "TOMBSTONE_SKIPPED" | "SOURCE_DDL" | "RESNAPSHOT" | "STALE_SNAPSHOT_POSITION" => {
+            ("deleted rows may remain", resync)
+        }
+        "SET_TO_NULL"
+        | "NULLS_LOST"
+        | "COLUMN_SKIPPED"
+        | "LEGACY_CALENDAR"
+        | "WRONG_FORMAT"
+        | "DDL_NOT_APPLIED"
+        | "SOURCE_COLUMN_DIVERGED"
+        | "TEXT_ESCAPES"
+        | "PARTIAL_RECORD" => ("values may be missing or wrong", resync),
+        "SHARED_KEY" => ("rows may have overwritten each other", reload),
+        "FILE_MOVED" | "INCOMPLETE_HISTORY" | "COMPACTED_DELETES" | "OFFSET_ORDER"
+        | "REPLAY_MISMATCH" => ("events may be missing, repeated or out of order", reload),
+        "POSSIBLE_RENAME" | "SIMILAR_COLUMN" => (
+            "a renamed column may have split in two",
+            "merge them with `table alter --rename-column`",
+        ),
+        "EMPTY_SNAPSHOT" | "AMBIGUOUS_EXPORT" | "LATE_EXPORT" => (
+            "an export may have been incomplete or skipped",
+            "apply a new snapshot",
+        ),
+        "NOT_NULL_VIOLATED" => (
+            "this NOT NULL column has NULLs",
+            "update or delete those rows",
+        ),
+        "DELETES_IGNORED" => (
+            "deletes were stored as rows",
+            "drop the table, and run its flow with APPLY AS DELETE WHEN",
+        ),
         _ => return None,
     })
 }
