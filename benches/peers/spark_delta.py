@@ -5,7 +5,7 @@ from spark_session import SparkPeer
 
 
 class SparkDelta(SparkPeer):
-    packages = "io.delta:delta-spark_4.2_2.13:4.4.0"
+    packages = "io.delta:delta-spark_4.3_2.13:4.5.0"
     extension = "io.delta.sql.DeltaSparkSessionExtension"
     catalog = "org.apache.spark.sql.delta.catalog.DeltaCatalog"
     # Its default is for clusters and has small batches wait for 50 tasks.

@@ -2,7 +2,7 @@
 
 from pyspark.sql import SparkSession
 
-DELTA = "io.delta:delta-spark_4.2_2.13:4.4.0"
+DELTA = "io.delta:delta-spark_4.3_2.13:4.5.0"
 
 
 def start_spark():
