@@ -88,14 +88,9 @@ async fn follow_names(
     renames: &[(String, String)],
     schema: &Schema,
 ) -> Result<()> {
-    for column in &changes.diverged {
-        let message = "the source changed this column without feed rows by converting its values, so stored values \
-                       may differ; drop the table to reload it";
-        let warning = Warning::new(WarningCode::SourceColumnDiverged, message).in_column(column);
-        session.warn(Some(table), warning).await?;
-    }
     let sink = session.host.sink.clone();
     let stored = sink.resolved(table).await?;
+    check_converted(session, table, &stored, &changes.diverged).await?;
     check_retyped(session, table, &stored, &changes.retyped).await?;
     // An append table is a record of past events, which keep their values.
     if stored.spec.mode == TableMode::Append {
@@ -156,6 +151,29 @@ fn check_hidden(
             let reason = format!("the source renamed the hidden column {from}");
             return Err(stored.spec.uncertain_column(to, &reason));
         }
+    }
+    Ok(())
+}
+
+/// A number that the source has converted has other text, such as `7.500000` for `7.5`. As a key, it would name another row.
+async fn check_converted(
+    session: &mut Session,
+    table: &str,
+    stored: &ResolvedSpec,
+    columns: &[String],
+) -> Result<()> {
+    let message = "the source converted this column's numbers without feed rows, so old and new rows can write one number \
+                   differently; drop the table to reload it";
+    for name in columns {
+        let code = match target_column(stored, name) {
+            Some(own) if own.type_name == "string" && stored.spec.keys.contains(&own.name) => {
+                WarningCode::StaleValues
+            }
+            None if session.transform_of(table).is_none() => continue,
+            _ => WarningCode::SourceColumnDiverged,
+        };
+        let warning = Warning::new(code, message).in_column(name);
+        session.stop_or_warn(table, warning).await?;
     }
     Ok(())
 }

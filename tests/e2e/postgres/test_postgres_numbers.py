@@ -207,6 +207,26 @@ def test_stored_text_becomes_decimals_without_a_read_of_the_database(db, cli):
     assert [db.warnings(f"shop.{table}") for table in ("t", "parent", "child")] == [["NUMERIC_AS_STRING"]] * 3
 
 
+def test_a_flow_stops_if_its_key_is_text_that_became_a_decimal(db, cli):
+    def flow(name, key):
+        return f"""CREATE OR REFRESH STREAMING TABLE {name};
+            CREATE FLOW {name}_flow AS AUTO CDC INTO {name} FROM STREAM shop.t KEYS ({key}) SEQUENCE BY at"""
+
+    db.sql(f"{PAYMENTS} DELETE FROM t WHERE n IS NULL")
+    db.source = AS_TEXT
+    db.pipeline("[{match: t, name: shop.t}]")
+    db.sync()
+    cli.run("sql", f"{flow('by_id', 'id')}; {flow('by_number', 'n')}")
+
+    db.sql("INSERT INTO t VALUES (4, 100.04)")
+    db.source = AUTOMATIC
+    db.pipeline("[{match: t, name: shop.t}]")
+    db.sync()
+    cli.run("sql", flow("by_id", "id"))
+    assert "STALE_VALUES" in cli.fails("sql", flow("by_number", "n"))
+    assert (len(cli.rows("by_id")), len(cli.rows("by_number"))) == (3, 2)
+
+
 @pytest.mark.parametrize(("acknowledges", "expected"), [(True, "string"), (False, "decimal(18,6)")])
 def test_an_acknowledged_warning_keeps_a_column_text(db, cli, acknowledges, expected):
     db.sql(f"{PAYMENTS} INSERT INTO t VALUES (4, 'NaN')")
