@@ -41,5 +41,7 @@ def test_it_names_a_refused_setting_and_does_not_pass_an_empty_directory(cli):
     assert "found no tables" in cli.fails("upgrade", "--check")
     cli.run("sql", "CREATE TABLE t (n INT)")
     assert cli.json("upgrade", "--check") == {"pause": [], "findings": []}
-    [finding] = cli.json("upgrade", "--check", "--config", cli.write("node.yaml", "listen: 0.0.0.0:7420"))["findings"]
-    assert (finding["effect"], "auth" in str(finding)) == ("refuses", True)
+    check = ("upgrade", "--check", "--config", cli.write("node.yaml", "listen: 127.0.0.1:7420"))
+    closed, ignored = cli.json(*check, env={"TIDEGATE_CLUSTER_GONE_AFTER": "30s"})["findings"]
+    assert (closed["effect"], "no `auth`" in closed["message"]) == ("refuses", True)
+    assert (ignored["effect"], "TIDEGATE_CLUSTER_GONE_AFTER" in ignored["message"]) == ("changes", True)

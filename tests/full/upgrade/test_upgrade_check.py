@@ -13,6 +13,7 @@ MODEL = """
     CREATE MATERIALIZED VIEW totals AS SELECT max(amount) AS top FROM shop.kept;
     CREATE MATERIALIZED VIEW counts AS SELECT count(*) AS n FROM shop.kept;
     CREATE VIEW everything AS SELECT * FROM shop.kept;
+    CREATE VIEW indirect AS SELECT length(amount) FROM everything;
     CREATE TABLE events (id INT PRIMARY KEY, seq INT, v STRING NOT NULL) TBLPROPERTIES ('tidegate.sequence_by' = 'seq')
 """
 
@@ -49,7 +50,7 @@ def test_its_steps_keep_the_earlier_behavior(cli, binary, serve, db, eventually)
     findings = json.loads(checker.run("upgrade", "--check", "-o", "json").stdout)["findings"]
     rewrites = {finding["subject"]: finding for finding in findings if finding["effect"] == "rewrites"}
     kept = rewrites["table shop.kept, column amount"]
-    assert (len(rewrites), sorted(kept["readers"])) == (2, ["everything", "totals"])
+    assert (len(rewrites), sorted(kept["readers"])) == (2, ["everything", "indirect", "totals"])
     take(old, kept["before"])
     old.process.terminate()
     old.process.wait()

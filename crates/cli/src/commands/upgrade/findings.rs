@@ -1,14 +1,16 @@
 //! Predicts the effects of this release's defaults from stored specs, pipeline files and warnings. Pure.
 
+use std::collections::BTreeSet;
+
 use serde::Serialize;
 use serde_json::Value;
 use tidegate_change::quoting::{shell_word, suggested_name};
 use tidegate_change::spec::{OnTruncate, SourceFormat, TableMode, Ties};
 use tidegate_change::{Warning, WarningCode};
 use tidegate_client::v1;
-use tidegate_engine::lineage::{VIEW_DEFINITION, VIEW_PREFIX};
 use tidegate_server::TableDescription;
 
+use super::readers;
 use super::warning_rules::{self, KeepStep};
 
 const STRICT_HIDING: &str = "hiddenColumns.strict";
@@ -44,13 +46,13 @@ pub(super) struct UpgradeFinding {
     pub(super) effect: UpgradeEffect,
     pub(super) subject: String,
     pub(super) message: String,
-    /// The views and streams that read a column whose type changes.
+    /// The views and streams that read what changes.
     pub(super) readers: Vec<String>,
     /// The steps that keep today's behavior: those for the earlier release, and those that only this one accepts.
     pub(super) before: Vec<String>,
     pub(super) after: Vec<String>,
     /// The pipelines that must not run before the steps of `after`.
-    pub(super) pause: Vec<String>,
+    pub(super) pause: BTreeSet<String>,
     pub(super) repair: Vec<String>,
 }
 
@@ -63,7 +65,7 @@ impl UpgradeFinding {
             readers: Vec::new(),
             before: Vec::new(),
             after: Vec::new(),
-            pause: Vec::new(),
+            pause: BTreeSet::new(),
             repair: Vec::new(),
         }
     }
@@ -78,6 +80,22 @@ impl UpgradeFinding {
 pub(super) struct StoredPipeline {
     pub(super) status: v1::Pipeline,
     pub(super) file: Value,
+}
+
+impl StoredPipeline {
+    fn reads_flat_topics(&self) -> bool {
+        let source = &self.file["source"];
+        source["kafka"].is_object() && source["format"] == "flat"
+    }
+
+    /// Whether an entry with a `transform` can apply to the table. An entry without a name can apply to any.
+    fn may_transform(&self, table: &str) -> bool {
+        let entries = self.file["tables"].as_array().into_iter().flatten();
+        entries.chain([&self.file["defaults"]]).any(|entry| {
+            entry["transform"].is_string()
+                && entry["name"].as_str().is_none_or(|name| name == table)
+        })
+    }
 }
 
 /// One table, among all tables and pipelines.
@@ -119,19 +137,22 @@ pub(super) fn of_lake(
                 &mut ties,
                 survey.set_property("tidegate.ties", "greatest_value"),
             );
+            // With that setting a tombstone cannot be ordered, so it would stop the table.
+            if survey.writers().any(StoredPipeline::reads_flat_topics) {
+                survey.keep_after(&mut ties, survey.acknowledge("TOMBSTONE_SKIPPED"));
+            }
         }
     }
 
     found.extend((!ties.after.is_empty()).then_some(ties));
     // A table stores several warnings of one code, each with its own position.
-    found.dedup_by(|left, right| {
-        (left.effect, &left.subject, &left.message)
-            == (right.effect, &right.subject, &right.message)
-    });
+    let mut seen = BTreeSet::new();
+    found.retain(|finding| seen.insert((finding.subject.clone(), finding.message.clone())));
     found
 }
 
-fn of_pipeline(StoredPipeline { status, file }: &StoredPipeline) -> Vec<UpgradeFinding> {
+fn of_pipeline(pipeline: &StoredPipeline) -> Vec<UpgradeFinding> {
+    let StoredPipeline { status, file } = pipeline;
     let finding =
         |effect, message| UpgradeFinding::new(effect, format!("pipeline {}", status.name), message);
     let source = &file["source"];
@@ -140,14 +161,15 @@ fn of_pipeline(StoredPipeline { status, file }: &StoredPipeline) -> Vec<UpgradeF
     if (source["postgres"].is_object() || source["mysql"].is_object())
         && file["verify"]["repair"].is_null()
     {
-        let message = "verification repairs its tables, which undoes your own edits; a table with extra rows halts first";
+        let message = "verification repairs its tables, which undoes your own edits and stops a flow that accepts only \
+                       inserts; a table with extra rows halts first";
         found.push(
             finding(UpgradeEffect::Changes, message)
                 .before("set `verify: {repair: false}` in its file, and store or run that"),
         );
     }
-    if source["kafka"].is_object() && source["format"] == "flat" {
-        let message = "a tombstone deletes its key, instead of being skipped";
+    if pipeline.reads_flat_topics() {
+        let message = "a tombstone deletes its key, instead of being skipped; one that cannot be applied stops its table";
         found.push(
             finding(UpgradeEffect::Changes, message)
                 .before("if its tombstones are not deletes, filter them out at the source"),
@@ -207,13 +229,13 @@ impl TableSurvey<'_> {
                 }
                 found.push(
                     finding.before(
-                        "declare the column as `string` under `schema`, with `table alter`",
+                        "list the table's columns under `schema`, this one as `string`, with `table alter`",
                     ),
                 );
             }
         }
 
-        if !spec.mask.is_empty() && !spec.properties.contains_key(STRICT_HIDING) {
+        if spec.hides_columns() && !spec.properties.contains_key(STRICT_HIDING) {
             let message = "a new column that may be a renamed hidden one stops the table, instead of being stored in clear text";
             found.push(
                 self.finding(UpgradeEffect::Stops, None, message)
@@ -227,10 +249,8 @@ impl TableSurvey<'_> {
         let spec = &self.table.spec.spec;
         let column = warning.column.as_deref();
         let is_fixed = column.is_some_and(|name| {
-            spec.keys
-                .iter()
-                .chain(&spec.partition_by)
-                .any(|fixed| fixed == name)
+            let mut fixed = spec.keys.iter().chain(&spec.partition_by);
+            fixed.any(|fixed| fixed == name) || self.table.spec.find_column(name).is_none()
         });
         let table = warning_rules::TableTraits {
             is_mirrored: spec.source.format == SourceFormat::Postgres,
@@ -246,16 +266,12 @@ impl TableSurvey<'_> {
             if warning.is(WarningCode::NumericAsString) {
                 finding.readers = self.readers(column.as_slice());
             }
-            let acknowledge = |code: &str| {
-                format!(
-                    "tidegate table acknowledge {} --code {code}",
-                    self.table.name
-                )
-            };
             match step {
-                KeepStep::Acknowledge => finding.before.push(acknowledge(&warning.code)),
-                KeepStep::Advice(text) => finding.before.push(text.to_owned()),
-                KeepStep::Accept(code) => self.keep_after(&mut finding, acknowledge(code.as_str())),
+                KeepStep::Acknowledge => finding.before.push(self.acknowledge(&warning.code)),
+                KeepStep::Advice(text) => finding.before.push(self.with_names(text)),
+                KeepStep::Accept(code) => {
+                    self.keep_after(&mut finding, self.acknowledge(code.as_str()));
+                }
                 KeepStep::Set(field, value) => self.keep_after(
                     &mut finding,
                     self.set_property(&format!("tidegate.{field}"), value),
@@ -271,29 +287,57 @@ impl TableSurvey<'_> {
             found.push(finding);
         }
 
+        let name = &self.table.name;
+        if warning.is(WarningCode::NumericAsString)
+            && self.writers().any(|writer| writer.may_transform(name))
+        {
+            let message = "a `transform` reads its numbers as decimals, so what it computes from them can differ between old and new rows";
+            let mut finding = self.finding(UpgradeEffect::Changes, None, message);
+            finding.readers = self.readers(&[]);
+            let recopy = "tidegate pipeline recopy {pipeline} --table {table}";
+            finding.repair.push(self.with_names(recopy));
+            found.push(finding.before(&self.acknowledge(&warning.code)));
+        }
+
         if let Some((damage, repair)) = warning_rules::damage(&warning.code, table) {
             let mut finding = self.finding(
                 UpgradeEffect::WrongRows,
                 column,
                 &format!("{damage} ({})", warning.code),
             );
-            finding.repair.push(repair.to_owned());
+            finding.repair.push(self.with_names(repair));
+            if table.is_mirrored {
+                // A repair writes updates, at which a flow that accepts only inserts stops.
+                finding.readers = self.readers(&[]);
+            }
             found.push(finding);
         }
         found
     }
 
+    fn writers(&self) -> impl Iterator<Item = &StoredPipeline> {
+        self.pipelines.iter().filter(|pipeline| {
+            let mut targets = pipeline.status.tables.iter();
+            targets.any(|target| target.table == self.table.name)
+        })
+    }
+
     fn keep_after(&self, finding: &mut UpgradeFinding, step: String) {
         finding.after.push(step);
-        for pipeline in self.pipelines.iter().map(|pipeline| &pipeline.status) {
-            let writes = pipeline
-                .tables
-                .iter()
-                .any(|target| target.table == self.table.name);
-            if writes && !finding.pause.contains(&pipeline.name) {
-                finding.pause.push(pipeline.name.clone());
-            }
-        }
+        let writers = self.writers().map(|writer| writer.status.name.clone());
+        finding.pause.extend(writers);
+    }
+
+    /// Fills `{table}` and `{pipeline}` in a command.
+    fn with_names(&self, step: &str) -> String {
+        let writer = self.writers().next();
+        let pipeline = writer.map_or("PIPELINE", |writer| &writer.status.name);
+        step.replace("{pipeline}", &shell_word(pipeline))
+            .replace("{table}", &shell_word(&self.table.name))
+    }
+
+    fn acknowledge(&self, code: &str) -> String {
+        self.with_names("tidegate table acknowledge {table} --code ") + code
     }
 
     fn set_property(&self, key: &str, value: &str) -> String {
@@ -308,30 +352,7 @@ impl TableSurvey<'_> {
         )
     }
 
-    /// The streams of the table, and the views whose query can read one of the columns; all of them if no column is given.
     fn readers(&self, columns: &[&str]) -> Vec<String> {
-        let name = &self.table.name;
-        let last_name = name.rsplit('.').next().unwrap_or(name);
-        let reads = |reader: &&TableDescription| {
-            let is_input = reader
-                .lineage
-                .iter()
-                .any(|edge| edge.table == reader.name && edge.input == *name);
-            let Some(query) = reader.spec.spec.properties.get(VIEW_DEFINITION) else {
-                return is_input;
-            };
-            // A logical view is never refreshed, so it has no lineage.
-            let query = query.to_lowercase().replace("(*)", "");
-            let mentions = |word: &str| query.contains(&word.to_lowercase());
-            let has_column = columns.is_empty()
-                || mentions("*")
-                || columns.iter().any(|column| mentions(column));
-            has_column
-                && (is_input || (reader.name.starts_with(VIEW_PREFIX) && mentions(last_name)))
-        };
-        let readers = self.tables.iter().filter(reads);
-        readers
-            .map(|reader| reader.name.trim_start_matches(VIEW_PREFIX).to_owned())
-            .collect()
+        readers::of_columns(self.tables, &self.table.name, columns)
     }
 }

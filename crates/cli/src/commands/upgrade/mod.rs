@@ -3,6 +3,7 @@
 //! This file reads them and prints the result. `findings` decides, and `warning_rules` has what each stored warning predicts.
 
 mod findings;
+mod readers;
 mod warning_rules;
 
 use std::collections::BTreeSet;
@@ -119,17 +120,23 @@ async fn settings(context: &Context) -> Result<Vec<UpgradeFinding>> {
     };
     let subject = format!("the settings in {}", path.display());
     let loaded = serve::load(context, serve::NodeOptions::default());
-    match loaded.and_then(|config| serve::check_variables(&config).map(|_| config)) {
+    let finding = |effect, message: &str| UpgradeFinding::new(effect, subject.clone(), message);
+    match loaded.and_then(|config| Ok((serve::check_variables(&config)?, config))) {
         Err(error) => {
-            let finding = UpgradeFinding::new(UpgradeEffect::Refuses, subject, &error.to_string());
-            found.push(finding.before(error.hint().unwrap_or("correct the setting")));
+            let step = error.hint().unwrap_or("correct the setting");
+            found.push(finding(UpgradeEffect::Refuses, &error.to_string()).before(step));
         }
-        Ok(config) if config.auth == Config::default().auth && !config.insecure_dev => {
-            let message = "the node has no `auth`, so it admits only its own user and root";
-            let step = "set `auth: {anonymous_roles: [admin]}` when you install the new binary";
-            found.push(UpgradeFinding::new(UpgradeEffect::Refuses, subject, message).before(step));
+        Ok((ignored, config)) => {
+            if config.auth == Config::default().auth && !config.insecure_dev {
+                let message = "the node has no `auth`, so it admits only its own user and root";
+                let step = "set `auth: {anonymous_roles: [admin]}` when you install the new binary";
+                found.push(finding(UpgradeEffect::Refuses, message).before(step));
+            }
+            let step = "give them the names that the changelog lists";
+            found.extend(
+                ignored.map(|notice| finding(UpgradeEffect::Changes, &notice).before(step)),
+            );
         }
-        Ok(_) => {}
     }
     Ok(found)
 }
@@ -159,10 +166,10 @@ fn report(found: &[UpgradeFinding], pause: &BTreeSet<&String>) -> String {
         lines.push(String::new());
     }
 
-    lines.push("Take the steps \"before\" with the earlier release, and those \"after\" once the upgrade is complete.".to_owned());
+    lines.push("Take the steps \"before\" with the earlier release, and those \"after\" and the repairs once the upgrade is complete.".to_owned());
     if !pause.is_empty() {
         lines.push(
-            "If you take a step \"after\", keep these pipelines from running until then:"
+            "If you take a step \"after\", pause these pipelines first, and resume them after it:"
                 .to_owned(),
         );
         lines.extend(

@@ -10,7 +10,7 @@ pub(super) struct TableTraits {
     pub(super) is_mirrored: bool,
     /// Whether no comparison may correct it, because it keeps rows that its source has removed.
     pub(super) keeps_rows: bool,
-    /// Whether the column is part of the key or the partitioning.
+    /// Whether the column is part of the key or the partitioning, or only the input of a `transform`.
     pub(super) is_fixed_column: bool,
 }
 
@@ -18,7 +18,7 @@ pub(super) struct TableTraits {
 pub(super) enum KeepStep {
     /// Acknowledge the warning before the upgrade.
     Acknowledge,
-    /// Do this by hand before the upgrade.
+    /// Do this before the upgrade. `{table}` and `{pipeline}` stand for their names, as they do in a repair.
     Advice(&'static str),
     /// Accept this cause after the upgrade, because earlier releases do not remember that.
     Accept(WarningCode),
@@ -33,17 +33,19 @@ pub(super) fn prediction(
 ) -> Option<(UpgradeEffect, &'static str, KeepStep)> {
     use KeepStep::{Accept, Acknowledge, Advice, AllowNull, Set};
 
-    let no_null = "a value that Delta lacks stops the table, instead of becoming NULL";
+    let no_null = "a value that Delta lacks stops the table, instead of becoming NULL; an infinite date becomes the first or \
+                   last date, which `IS NULL` does not find";
     Some(match code {
         "NUMERIC_AS_STRING" if !table.is_fixed_column => (
             Rewrites,
-            "its text becomes a decimal, unless it is a foreign key; streams of the table must then restart, also Spark's",
+            "its text becomes a decimal, unless it is a foreign key or no decimal holds it; its streaming tables then need a \
+             full refresh, and Spark's streams a restart",
             Acknowledge,
         ),
         "COLUMN_INDEX" => (
             Rewrites,
             "a batch first rewrites the old files from which it deletes rows",
-            Advice("run `tidegate optimize`"),
+            Advice("tidegate optimize {table}"),
         ),
         "SET_TO_NULL" if table.is_mirrored => (Stops, no_null, Acknowledge),
         "SET_TO_NULL" => (Stops, no_null, Set("on_unrepresentable", "null")),
@@ -112,11 +114,20 @@ pub(super) fn prediction(
             "its entry in the catalog moves to `_iceberg`",
             Acknowledge,
         ),
+        "TOMBSTONE_SKIPPED" => (
+            Stops,
+            "a tombstone deletes its key if it can be ordered, and otherwise fails",
+            Accept(WarningCode::TombstoneSkipped),
+        ),
         // A mirror leaves a column out on purpose, for example one that is generated from a hidden one.
         "COLUMN_SKIPPED" if table.is_mirrored => return None,
         _ => {
             let cause = WarningCode::from_name(code).filter(|cause| cause.stops_table())?;
-            (Stops, "this warning is now an error", Accept(cause))
+            (
+                Stops,
+                "the cause of this warning, which `table describe` shows, is now an error",
+                Accept(cause),
+            )
         }
     })
 }
@@ -125,7 +136,7 @@ pub(super) fn prediction(
 pub(super) fn damage(code: &str, table: TableTraits) -> Option<(&'static str, &'static str)> {
     let resync = "correct the cause, and resync the table from a snapshot of its source";
     let reload = "load the source into a new table";
-    let verify = "run `tidegate pipeline verify --repair` for its mirror after the upgrade";
+    let verify = "tidegate pipeline verify {pipeline} --table {table} --repair";
     Some(match code {
         "SET_TO_NULL" if table.is_mirrored => ("values became NULL", verify),
         "CHANGES_NOT_MIRRORED" | "STATEMENT_LOGGED" => ("changes did not reach it", verify),
