@@ -19,7 +19,9 @@ use tidegate_change::{Error, Result};
 use tidegate_query::output::{OutputFormat, align, row_writer};
 
 use crate::context::Context;
-pub(crate) use description::{description, storage_text};
+pub(crate) use description::description;
+#[cfg(feature = "full")]
+pub(crate) use description::storage_text;
 use members::Members;
 pub(crate) use nodes::NodeNames;
 pub(crate) use summary::summary;
