@@ -1,7 +1,8 @@
 """`upgrade --check` on a data directory of release 0.7.0. Never regenerate it.
 
-Its mirror `shop` has the table `prices` with a `numeric` column, which the view `top` reads and the view `counts` does not.
-The pipeline `depot` applied a NULL to a `NOT NULL` column of `events`, and `ties` has had two events with one sequence.
+Its mirror `shop` has the table `prices` with a `numeric` column, which the view `top` reads and the view `counts`
+does not. The pipeline `depot` applied a NULL to a `NOT NULL` column of `events`, and `ties` has had two events with one
+sequence.
 """
 
 import tarfile
