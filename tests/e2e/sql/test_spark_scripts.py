@@ -32,8 +32,7 @@ def result_of(client, schema, statements):
     return result
 
 
-@pytest.mark.parametrize("suite", SUITES)
-@pytest.mark.core
+@pytest.mark.parametrize("suite", [pytest.param(SUITES[0], marks=pytest.mark.core), *SUITES[1:]])
 def test_scripts_give_the_rows_of_delta_for_spark_or_also_fail(serve, suite):
     client = flight.connect(f"grpc://127.0.0.1:{serve().port}")
     recorded = json.loads(results_file(suite).read_text())
