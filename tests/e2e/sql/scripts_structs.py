@@ -124,5 +124,7 @@ SCRIPTS |= map_scripts("map", "map('k', {})") | map_scripts("map_key", "map({}, 
 REFUSED = {
     *(f"insert_{form}_reordered" for form in ("renamed", "beside_cast", "listed_query", "listed", "values")),
     *(f"insert{form}_reordered_{kind}" for form in ("", "_listed", "_values") for kind in ("wider", "upper")),
+    *(f"{form}insert_reordered" for form in ("", "array_", "struct_", "struct_array_", "map_", "map_key_")),
+    "overwrite_reordered",
     "evolve_star_unnamed",
 }

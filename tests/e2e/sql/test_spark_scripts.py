@@ -38,7 +38,8 @@ def test_scripts_give_the_rows_of_delta_for_spark_or_also_fail(serve, suite):
     recorded = json.loads(results_file(suite).read_text())
     expected = {name: {key: result[key] for key in result.keys() - {"error"}} for name, result in recorded.items()}
     if suite == "scripts_structs":
-        expected |= dict.fromkeys(REFUSED, {"failed": 1, "rows": [{"id": 1, "s": {"a": 1, "b": 2}}]})
+        scripts = scripts_of(suite)
+        expected |= {name: result_of(client, f"kept_{name}", scripts[name][:1]) | {"failed": 1} for name in REFUSED}
         # Spark refuses this, but fields without names have only one meaning.
         expected["update_unnamed"] = {"rows": [{"id": 1, "s": {"a": 10, "b": 20}}]}
     found = {name: result_of(client, f"case_{name}", script) for name, script in scripts_of(suite).items()}

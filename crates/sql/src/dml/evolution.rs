@@ -8,7 +8,6 @@ use tidegate_change::spec::ResolvedSpec;
 use tidegate_change::{Result, TableSpec, types};
 use tidegate_engine::TableEngine;
 
-use super::inserted_structs::field_match;
 use crate::catalog::spec::{parse_spec, widens_types};
 use crate::context::Context;
 use crate::functions::{FieldMatch, check_fields, is_unnamed, position_of};
@@ -131,7 +130,7 @@ fn inserted_fields(
         .filter(|field| !is_static(field))
         .cloned()
         .collect();
-    let rule = field_match(columns, source, &table);
+    let rule = FieldMatch::of_insert(matches!(columns, InsertColumns::ByName));
 
     let mut fields = Vec::new();
     for (at, field) in source.iter().enumerate() {

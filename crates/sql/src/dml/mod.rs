@@ -8,7 +8,6 @@ mod derived;
 mod differences;
 mod edits;
 mod evolution;
-mod inserted_structs;
 mod lineage;
 mod merge;
 mod partitions;
@@ -522,12 +521,12 @@ async fn plan_insert(
     };
     let is_by_name = matches!(columns, InsertColumns::ByName);
     // Declared columns take structs as those of a materialized view do.
-    let declared_rule = target.is_defined.then_some(FieldMatch::NameIfAny);
+    let rule = FieldMatch::of_insert(is_by_name || target.is_defined);
     if let Some(rows) = planner.values(query).await?.filter(|_| !is_by_name) {
         // Each value is cast to its column. A type common to all rows would turn '007' beside 8 into 7.
         let rows = rows
             .into_iter()
-            .map(|row| assign(&names, row, declared_rule.unwrap_or(FieldMatch::Position)))
+            .map(|row| assign(&names, row, rule))
             .collect::<Result<_>>()?;
         LogicalPlanBuilder::values(rows)
             .and_then(LogicalPlanBuilder::build)
@@ -536,19 +535,6 @@ async fn plan_insert(
     } else {
         let source = planner.query(query).await?;
         planner.warn_of_comparisons(&source, RowOrder::Ignored)?;
-        let mut table = target.visible.fields().to_vec();
-        table.retain(|field| names.contains(field.name()));
-        let rule = if let Some(rule) = declared_rule {
-            rule
-        } else if table.iter().any(|field| field.data_type().is_nested()) {
-            inserted_structs::field_match(
-                columns,
-                planner.result_schema(&source)?.fields(),
-                &table.into(),
-            )
-        } else {
-            FieldMatch::Position
-        };
         let given = source.schema().columns();
         if is_by_name {
             names = given.iter().map(|column| column.name.clone()).collect();

@@ -31,6 +31,15 @@ pub(crate) enum FieldMatch {
 }
 
 impl FieldMatch {
+    /// Delta for Spark casts by position. `BY NAME` matches fields by name, as on Databricks.
+    pub(crate) fn of_insert(is_by_name: bool) -> Self {
+        if is_by_name {
+            Self::NameIfAny
+        } else {
+            Self::Position
+        }
+    }
+
     /// The position among the column's fields to which the value's field at this position goes.
     pub(crate) fn destination(self, at: usize, field: &Field, to: &Fields) -> Option<usize> {
         let same_position = (at < to.len()).then_some(at);
