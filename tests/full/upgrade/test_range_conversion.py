@@ -32,9 +32,9 @@ class Stream:
         is_deleted = np.arange(len(keys)) < deletes
         path = self.client.cwd / f"landing/batch-{seq}.parquet"
         pq.write_table(pa.table({"id": keys, "seq": np.full(len(keys), seq), "deleted": is_deleted}), path)
-        result = self.client.apply(
-            "t", path.as_uri() if seq % 2 else path, "--batch-id", path.stem, "--timeout", "600s"
-        )
+        # The load runs in embedded mode, which takes no timeout or file URL.
+        timeout = ["--timeout", "600s"] if seq > 1 else []
+        result = self.client.apply("t", path if seq % 2 else path.as_uri(), "--batch-id", path.stem, *timeout)
         self.sequences[keys] = np.where(is_deleted, 0, seq)
         self.versions[path.stem] = [result["version"]]
 
