@@ -84,9 +84,7 @@ pub(super) const FUNCTIONS: &[Definition] = &[
         Ok(bounds
             .map(|(low, high)| match low == high {
                 true => low.double(),
-                false => {
-                    (position.ceil() - position) * low.double() + position.fract() * high.double()
-                }
+                false => low.double() + position.fract() * (high.double() - low.double()),
             })
             .into())
     }),
