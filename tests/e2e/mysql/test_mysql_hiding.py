@@ -112,7 +112,7 @@ def test_a_bulk_update_beside_ddl_stops_the_table_until_it_is_allowed(db):
 def test_an_unreadable_view_stops_when_a_hidden_column_is_added_again(db):
     create_people(db)
     hiding.create_views(db, "email, city, ssn, note")
-    write_file(db, entry(db, "shown", keys=["id"], poll={}, **HIDING))
+    write_file(db, entry(db, "shown", keys=["id"], poll={}, **HIDING, **LENIENT))
     sync(db)
     alter(db, "DROP note", "RENAME COLUMN ssn TO note", "ADD ssn varchar(40)")
     hiding.assert_stops_until_masked(db, "shop.shown", "note")

@@ -103,5 +103,6 @@ def assert_other_targets_follow(db) -> None:
     receipt = db.cli.json("erase", "shop.first", "--key", 3, "--cascade")
     assert {table["table"] for table in receipt["downstream"]} == {"shop.renamed", "shop.late"}
     db.sql("UPDATE people SET email = 'another' WHERE id = 1")
-    assert "ERASURE_INCOMPLETE" in run_other(late, target(db, "people", "merged", merge=True))
+    merged = target(db, "people", "merged", merge=True, properties={"hiddenColumns.strict": "false"})
+    assert "ERASURE_INCOMPLETE" in run_other(late, merged)
     assert emails(db, "late") == ["another", "dee"]
