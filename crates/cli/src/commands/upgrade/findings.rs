@@ -88,12 +88,14 @@ impl StoredPipeline {
         source["kafka"].is_object() && source["format"] == "flat"
     }
 
-    /// Whether an entry with a `transform` can apply to the table. An entry without a name can apply to any.
+    /// Whether an entry with a `transform` can apply to the table. One without a name, or with a template, can apply to any.
     fn may_transform(&self, table: &str) -> bool {
         let entries = self.file["tables"].as_array().into_iter().flatten();
         entries.chain([&self.file["defaults"]]).any(|entry| {
             entry["transform"].is_string()
-                && entry["name"].as_str().is_none_or(|name| name == table)
+                && entry["name"]
+                    .as_str()
+                    .is_none_or(|name| name == table || name.contains('{'))
         })
     }
 }

@@ -1,7 +1,7 @@
 //! Finds the views and streams that a change of a table's columns can reach.
 //!
 //! A logical view is never refreshed, so it has no lineage, and no view stores the columns that it reads. Both are therefore
-//! taken from the words of its query, which can name too many readers, but not too few.
+//! taken from the text of its query, which can name too many readers, but not too few.
 
 use tidegate_engine::lineage::{VIEW_DEFINITION, VIEW_PREFIX};
 use tidegate_server::TableDescription;
@@ -33,19 +33,10 @@ fn reads(reader: &TableDescription, input: &str, columns: &[&str]) -> bool {
         return is_input;
     };
 
-    let query = query.to_lowercase().replace(['`', '"'], "");
-    let has_column = columns.is_empty()
-        || query.replace("(*)", "").contains('*')
-        || columns
-            .iter()
-            .any(|column| query.contains(&column.to_lowercase()));
-    // A name in a query can have a catalog before it, or lack its default schema.
-    let input = input.to_lowercase();
-    let mut words = query.split(|c: char| !c.is_alphanumeric() && c != '_' && c != '.');
-    let names_input = |word: &str| {
-        word == input
-            || input.ends_with(&format!(".{word}"))
-            || (input.contains('.') && word.ends_with(&format!(".{input}")))
-    };
-    has_column && (is_input || (reader.name.starts_with(VIEW_PREFIX) && words.any(names_input)))
+    let query = query.to_lowercase().replace("(*)", "");
+    let mentions = |word: &str| query.contains(&word.to_lowercase());
+    let has_column = columns.is_empty() || mentions("*") || columns.iter().copied().any(mentions);
+    // A query can name a table without its schema.
+    let last_name = input.rsplit('.').next().unwrap_or(input);
+    has_column && (is_input || (reader.name.starts_with(VIEW_PREFIX) && mentions(last_name)))
 }

@@ -81,12 +81,14 @@ pub(super) const FUNCTIONS: &[Definition] = &[
         let bounds = values
             .get(position.floor() as usize)
             .zip(values.get(position.ceil() as usize));
-        Ok(bounds
-            .map(|(low, high)| match low == high {
-                true => low.double(),
-                false => low.double() + position.fract() * (high.double() - low.double()),
-            })
-            .into())
+        let percentile = bounds.map(|(low, high)| {
+            // The distance between equal infinities would be NaN.
+            if low == high {
+                return low.double();
+            }
+            low.double() + position.fract() * (high.double() - low.double())
+        });
+        Ok(percentile.into())
     }),
     strict("__discrete_percentile(array<T>, double) T", |a| {
         let (values, rank) = ranked(a)?;
