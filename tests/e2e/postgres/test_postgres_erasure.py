@@ -21,6 +21,10 @@ def test_other_targets_of_the_source_follow_an_erasure(db) -> None:
     mirror_erasures.assert_other_targets_follow(db)
 
 
+def test_a_cascade_follows_a_reject_with_a_text_key(db):
+    mirror_erasures.assert_a_reject_with_a_text_key_is_followed(db)
+
+
 def test_a_backlog_is_dropped_after_the_clock_was_set_back(db) -> None:
     def update(sql: str) -> None:
         db.admin(

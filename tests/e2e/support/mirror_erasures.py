@@ -32,6 +32,19 @@ def assert_backlog_is_dropped(db):
         assert db.cli.json("verify", f"shop.{table}", "--erased")["returned_count"] == 1
 
 
+def assert_a_reject_with_a_text_key_is_followed(db):
+    db.sql("CREATE TABLE people (login varchar(9) PRIMARY KEY, email varchar(9), n int)")
+    db.sql("INSERT INTO people VALUES ('a', 'ann', 1), ('b', 'bob', 1)")
+    expectations = [{"name": "counted", "expect": "n >= 0", "on_violation": "quarantine"}]
+    db.pipeline(json.dumps([target(db, "people", name, expectations=expectations) for name in ["first", "second"]]))
+    db.sync()
+    db.sql("UPDATE people SET n = -1 WHERE login = 'a'")
+    db.sync()
+    assert len(db.cli.json("rejects", "shop.second")) == 1
+    db.cli.run("erase", "shop.first", "--where", "email = 'ann'", "--cascade")
+    assert (emails(db, "second"), db.cli.json("rejects", "shop.second")) == (["bob"], [])
+
+
 def assert_rows_without_a_key_stay_erased(db):
     db.sql("CREATE TABLE visits (email text, n int); INSERT INTO visits VALUES ('ann', 1), ('bob', 1), ('eve', 1)")
     db.sync()

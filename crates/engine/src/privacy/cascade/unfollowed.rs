@@ -316,4 +316,12 @@ impl RowTest for Scan<'_> {
         }
         Ok(BooleanBuffer::new_unset(rows.num_rows()).into())
     }
+
+    fn matches_reject(&self, guesses: &RecordBatch) -> Result<bool> {
+        // The cascade erases a reject if one guess of its key is followed, so the other guesses are no remains.
+        if !self.followed.matches_reject(guesses)? {
+            self.matches(guesses)?;
+        }
+        Ok(false)
+    }
 }

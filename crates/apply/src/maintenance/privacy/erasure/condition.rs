@@ -35,6 +35,14 @@ pub trait RowTest: Send + Sync {
         self.matches(rows)
     }
 
+    /// Whether it selects a reject, given the rows that this one record may stand for.
+    ///
+    /// # Errors
+    /// Those of [`Self::matches_leniently`].
+    fn matches_reject(&self, guesses: &RecordBatch) -> Result<bool> {
+        Ok(self.matches_leniently(guesses)?.true_count() > 0)
+    }
+
     /// Whether it only names values, so that a NULL never makes a row match.
     fn is_lookup(&self) -> bool {
         false

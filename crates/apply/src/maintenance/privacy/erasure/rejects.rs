@@ -88,7 +88,7 @@ impl RecordTest<'_> {
         let options = RecordBatchOptions::new().with_row_count(Some(count));
         let rows = RecordBatch::try_new_with_options(Arc::clone(&self.columns), columns, &options)
             .map_err(failed)?;
-        let is_match = self.test.matches_leniently(&rows)?.true_count() > 0;
+        let is_match = self.test.matches_reject(&rows)?;
         Ok((is_match || is_complete).then_some(is_match))
     }
 }
