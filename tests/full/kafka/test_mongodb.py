@@ -3,6 +3,7 @@
 import datetime
 import json
 import random
+import re
 import threading
 import uuid
 
@@ -120,7 +121,12 @@ def test_a_snapshot_under_writes_and_a_restart(cli, serve, broker, mongo, stack,
         eventually(lambda: "load.shop.orders" in broker.admin.list_topics().topics, 180)
         node.run("pipeline", "create", "-f", pipeline(cli, broker.source("load.shop.*"), trigger={"interval": "500ms"}))
         eventually(lambda: rows(node, "orders"))
+        # When it is sent again, a transaction that inserted and deleted an id looks like a move to another shard.
+        node.run("table", "acknowledge", "orders", "--code", "DOCUMENT_MOVED")
         progress()
+        # Until the connector has saved the position of a change, it would start with another snapshot.
+        offsets = cli.cwd / "load-offsets"
+        eventually(lambda: offsets.exists() and re.search(rb'"sec":\d', offsets.read_bytes()), 180)
         connector.kill()
         connector.wait()
         start(stack, broker, mongo, "load", cli.cwd)
