@@ -91,6 +91,14 @@ def test_a_second_snapshot_needs_a_policy(cli, feed):
     assert (stored(cli), codes(cli)) == ([{"_id": 1}], [])
 
 
+@pytest.mark.parametrize("second_start", [{"ts_ms": 1_790_000_029_000}, {"ord": -1}])
+def test_a_snapshot_that_starts_again_needs_a_policy(cli, feed, second_start):
+    for key in 1, 2:
+        feed(event("r", key, {"_id": key}, snapshot="true", ts_ms=1_790_000_000_000))
+    again = event("r", 2, {"_id": 2}, snapshot="true", **second_start)
+    assert feed(again, code=1)["error"]["code"] == "RESNAPSHOT"
+
+
 def test_a_shard_key_tells_equal_ids_apart(cli, feed):
     eu, us, moved = ({"_id": 1, "home": {"region": region}} for region in ("eu", "us", "za"))
     source = {"shard_key": ["home.region"]}

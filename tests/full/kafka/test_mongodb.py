@@ -3,7 +3,6 @@
 import datetime
 import json
 import random
-import re
 import threading
 import uuid
 
@@ -125,8 +124,10 @@ def test_a_snapshot_under_writes_and_a_restart(cli, serve, broker, mongo, stack,
         node.run("table", "acknowledge", "orders", "--code", "DOCUMENT_MOVED")
         progress()
         # Until the connector has saved the position of a change, it would start with another snapshot.
+        source.insert_one({"_id": "streamed"})
+        eventually(lambda: "streamed" in [row["_id"] for row in rows(node, "orders")], 180)
         offsets = cli.cwd / "load-offsets"
-        eventually(lambda: offsets.exists() and re.search(rb'"sec":\d', offsets.read_bytes()), 180)
+        eventually(lambda: offsets.exists() and b"initsync" not in offsets.read_bytes(), 180)
         connector.kill()
         connector.wait()
         start(stack, broker, mongo, "load", cli.cwd)

@@ -1,7 +1,8 @@
 //! Finds a second snapshot of a MongoDB collection.
 //!
-//! Its rows have no position that identifies the snapshot. But a connector sends no change before its first snapshot is
-//! complete, so a snapshot row that was sent after a change belongs to another.
+//! A connector sends no change before its first snapshot is complete, so a snapshot row that was sent after a change
+//! belongs to another. A connector that is interrupted starts again without any change in between. Then only the starts
+//! of the two snapshots differ, unless the database was idle at both.
 
 use serde::{Deserialize, Serialize};
 use tidegate_change::{Warning, WarningCode};
@@ -13,6 +14,9 @@ use super::entry::{LogEntry, Role};
 pub(super) struct DocumentCopies {
     first_change_ms: Option<i64>,
     last_copy_ms: Option<i64>,
+    /// The least and the greatest start of a snapshot, by the database's clock.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    starts: Option<[i64; 2]>,
 }
 
 impl DocumentCopies {
@@ -21,6 +25,7 @@ impl DocumentCopies {
         Self {
             first_change_ms: time(entry.role == Role::Change),
             last_copy_ms: time(matches!(entry.role, Role::Initial { .. })),
+            starts: entry.copy_start.map(|start| [start; 2]),
         }
     }
 
@@ -28,6 +33,8 @@ impl DocumentCopies {
         let changes = self.first_change_ms.into_iter().chain(next.first_change_ms);
         self.first_change_ms = changes.min();
         self.last_copy_ms = self.last_copy_ms.max(next.last_copy_ms);
+        let starts = self.starts.into_iter().chain(next.starts);
+        self.starts = starts.reduce(|left, right| [left[0].min(right[0]), left[1].max(right[1])]);
     }
 
     /// Adds a batch, and warns if it has new rows of a second snapshot.
@@ -37,7 +44,12 @@ impl DocumentCopies {
         let message = "a second snapshot of the collection does not report the documents that were deleted since the \
             first; to remove them, drop the table and load it from that snapshot on; to keep them, set \
             source.on_resnapshot: upsert";
-        (is_new && self.last_copy_ms? > self.first_change_ms?)
+        let follows_change =
+            self.first_change_ms.is_some() && self.last_copy_ms > self.first_change_ms;
+        let has_restarted = self
+            .starts
+            .is_some_and(|[least, greatest]| least < greatest);
+        (is_new && (follows_change || has_restarted))
             .then(|| Warning::new(WarningCode::SecondSnapshot, message))
     }
 }

@@ -49,6 +49,8 @@ pub(crate) struct LogEntry<'a> {
     pub(crate) server: Option<i64>,
     /// Whether the position is the producer's clock, which can go back.
     pub(crate) is_clock: bool,
+    /// For a row of a MongoDB snapshot, a value that all rows of that snapshot share.
+    pub(crate) copy_start: Option<i64>,
 }
 
 impl<'a> LogEntry<'a> {
@@ -66,6 +68,7 @@ impl<'a> LogEntry<'a> {
             processed_ms: None,
             server: None,
             is_clock: false,
+            copy_start: None,
         }
     }
 

@@ -223,8 +223,19 @@ fn entry_of(record: &Record<'_>, operation: SourceOperation) -> LogEntry<'static
     });
     if operation == SourceOperation::Copy && !is_incremental {
         entry.role = Role::Initial { is_last: false };
+        entry.copy_start = copy_start(record);
     }
     entry
+}
+
+/// The second of the oplog at which a row's snapshot began, or 0 if the connector had seen no change by then.
+fn copy_start(record: &Record<'_>) -> Option<i64> {
+    let source = record.source.as_ref()?;
+    if whole(source.ord)? < 0 {
+        return Some(0);
+    }
+    // Any other time is that of reading the row.
+    whole(source.ts_ms).filter(|ms| ms % 1000 == 0)
 }
 
 impl Decoder<'_> {
