@@ -45,7 +45,9 @@ class Spark:
             (cli.cwd / name).mkdir()
         for name in ("bin", "jars", "python"):
             (cli.cwd / "spark-home" / name).symlink_to(next(root.glob("lib/*/site-packages/pyspark")) / name)
-        paths = [HERE / "faults", repo / "crates/client/python/src", site.getsitepackages()[0]]
+        paths = [HERE / "faults", repo / "crates/client/python/src"]
+        if not environment.endswith("3.5"):
+            paths.append(site.getsitepackages()[0])
         self.env = cli.env | {
             "PYTHONPATH": os.pathsep.join(map(str, paths)),
             "PYSPARK_PYTHON": str(self.python),
