@@ -37,6 +37,8 @@ struct PipelineLine<Tables> {
     #[serde(skip_serializing_if = "Option::is_none")]
     verify_bytes_per_day: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    paced_interval_seconds: Option<f64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     storage: Option<serde_json::Value>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     source_tables: Vec<SourceTableLine>,
@@ -236,6 +238,7 @@ fn line<Tables>(pipeline: v1::Pipeline, tables: Tables, nodes: &NodeNames) -> Pi
         retained_wal_bytes: (pipeline.retains_log || pipeline.retained_log_bytes.is_some())
             .then_some(pipeline.retained_log_bytes),
         verify_bytes_per_day: None,
+        paced_interval_seconds: pipeline.paced_interval_seconds,
         storage: pipeline
             .storage
             .map(|usage| serde_json::json!(StorageUsage::from(usage))),
