@@ -72,7 +72,7 @@ def test_a_former_owner_of_a_job_does_not_undo_a_later_request(aws, start_cluste
     erase = ["erase", "people", "--where", f"name = '{ANN}'"]
     with HeldRequest(aws, method, "/.erased/people/requests/") as held:
         # Only a cascade deletes its request.
-        job = late.json(*erase, *(["--cascade"] if method == "DELETE" else []), "--no-wait")["job_id"]
+        job = late.json(*erase, "--cascade" if method == "DELETE" else "--allow-remains", "--no-wait")["job_id"]
         assert held.has_arrived.wait(60)
         late.process.send_signal(signal.SIGSTOP)
         with tidegate.connect(other.endpoint) as client:
@@ -81,7 +81,7 @@ def test_a_former_owner_of_a_job_does_not_undo_a_later_request(aws, start_cluste
         late.process.send_signal(signal.SIGCONT)
         other.run("job", "wait", job)
         other.run("sql", f"INSERT INTO people VALUES (3, '{ANN}'); INSERT INTO copy SELECT * FROM people WHERE id = 3")
-        assert other.json(*erase)["rows_deleted"] == 1
+        assert other.json(*erase, "--allow-remains")["rows_deleted"] == 1
     other.run(*erase, "--cascade")
     assert other.json("read", "copy") == [{"id": 2, "name": "bob"}]
     assert holders([ANN], objects_of(aws.bucket)) == []
