@@ -1,6 +1,9 @@
 """A real PostgreSQL server, and the comparison of its tables with their mirrors."""
 
+import base64
 import contextlib
+import hashlib
+import hmac
 import os
 import shutil
 import signal
@@ -34,6 +37,15 @@ def programs():
         return max(recent)
     found = subprocess.check_output([ROOT / "tests/full/conda-tool", "initdb", "postgresql=15"], text=True)
     return (Path(found.strip()) / "initdb").resolve().parent
+
+
+def cheap_secret(password):
+    """A SCRAM secret with 2 iterations. With the usual 4,096, logins take 40% of an unoptimized mirror's CPU time."""
+    salt = b"tidegate"
+    salted = hashlib.pbkdf2_hmac("sha256", password.encode(), salt, 2)
+    client, server = (hmac.digest(salted, name, "sha256") for name in (b"Client Key", b"Server Key"))
+    parts = (base64.b64encode(part).decode() for part in (salt, hashlib.sha256(client).digest(), server))
+    return "SCRAM-SHA-256$2:{}${}:{}".format(*parts)
 
 
 class Server:
@@ -115,7 +127,8 @@ class Database(Mirror):
 
     def __init__(self, server, name, cli):
         self.server, self.name, self.cli = server, name, cli
-        server.sql(f"CREATE ROLE {name} LOGIN REPLICATION PASSWORD '{PASSWORD}'; CREATE DATABASE {name} OWNER {name}")
+        role = f"CREATE ROLE {name} LOGIN REPLICATION PASSWORD '{cheap_secret(PASSWORD)}'"
+        server.sql(f"{role}; CREATE DATABASE {name} OWNER {name}")
         self.url = server.url(name, f"{name}:{PASSWORD.replace(' ', '%20')}")
         cli.env["PG_URL"] = self.url
 
