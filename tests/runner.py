@@ -53,7 +53,7 @@ class Test:
         return next(slow, len(SLOWEST)), self.is_unit, self.label
 
     def is_core(self) -> bool:
-        return self.is_unit or not self.label.startswith(tiers.RUST_OUTSIDE_CORE)
+        return not self.label.startswith(tiers.RUST_OUTSIDE_CORE)
 
     def cost(self) -> cpu_time.Cost:
         """Tests are grouped by program, and in a crate's `main` program also by directory."""

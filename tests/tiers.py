@@ -9,15 +9,29 @@ import sys
 import zlib
 
 TIERS = ("default", "third", "all", "full")
-# A Rust test is a core test unless its label starts with one of these. Unit tests always are.
+# A Rust test is a core test unless its label starts with one of these.
 RUST_OUTSIDE_CORE = (
+    "capture/lib mirror::tests::every_version_of_merged_and_polled",
+    "cluster/lib coordinator::tests::batch_ids::ids_are_honoured_while",
+    "cluster/lib coordinator::tests::crashes::no_crash_loses",
+    "cluster/lib coordinator::tests::emptying::archived_ids",
+    "cluster/lib metadata::replicated::store::tests::damage::flipped_bits",
+    "cluster/lib metadata::tests::a_table_takes_no_more",
+    "cluster/lib metadata::tests::random::replicas_that_replay_from_a_snapshot",
+    "cluster/model the_rules_hold_beside_maintenance",
     "cluster/model the_rules_hold_for_a_batch_over",
     "cluster/model the_rules_hold_for_two",
     "cluster/model the_rules_hold_when_staged",
     "cluster/model the_rules_hold_when_turns",
     "decode/decoding parquet::damaged_files",
+    "delta/lib log::log_test::every_budget_keeps",
+    "engine/lib embedded::tests::readers_follow_a_catalog",
+    "expression/lib spark::shortcuts::tests::a_batch_has_the_results",
     "index/index damage::a_flipped_bit",
     "index/index model::random_commits",
+    "postgres/lib rows::tests::rows_that_move_during_a_copy",
+    "server/lib node::tests::services::an_id_that_may_be_forgotten",
+    "server/lib node::tests::services::panics::fault_7",
     "simulation/main faults::compaction::",
     "simulation/main faults::crashes::a_kill_before",
     "simulation/main faults::crashes::a_kill_of_a_batch",
@@ -34,9 +48,10 @@ RUST_OUTSIDE_CORE = (
     "simulation/main histories::histories_are_dense::",
     "simulation/main histories::mutants_are_found::every_deliberate_bug_of_the_commit_path",
     "simulation/main histories::product_agrees_with_the_model::family_",
-    "simulation/main histories::product_agrees_with_the_model::the_embedded_path_agrees_with_the_model_in",
+    "simulation/main histories::product_agrees_with_the_model::the_embedded_path",
     "simulation/main histories::scheduler::exactly",
     "simulation/main histories::vacuum_keeps",
+    "source-kafka/lib log::tests::seeded::every_table_is_complete",
     "tests/main cluster::batches::a_batch_",
     "tests/main cluster::batches::a_cancel",
     "tests/main cluster::batches::a_client_that_knows",

@@ -11,8 +11,7 @@ from support.awkward_names import QUOTES, assert_printable, awkward_names, run_i
 SPEC = {"name": "t", "keys": ["id"], "sequence_by": "seq"}
 
 
-@pytest.mark.core
-@pytest.mark.parametrize("shell", ["sh", "bash"])
+@pytest.mark.parametrize("shell", [pytest.param("sh", marks=pytest.mark.core), "bash"])
 def test_a_shell_reads_the_columns_of_a_suggested_command(cli, shell):
     names = ["old", *awkward_names(4), "-a b", "it's $(touch ran)", "end\n\n"]
     cli.create(SPEC)

@@ -22,7 +22,6 @@ def db(db):
     return db
 
 
-@pytest.mark.core
 @pytest.mark.parametrize("mode", ["", "NO_BACKSLASH_ESCAPES,ANSI_QUOTES"])
 def test_mysql_reads_the_table_in_a_suggested_statement(db, mode):
     names = awkward_names(5)

@@ -23,8 +23,7 @@ def streamed(db):
     return db.admin(f"SELECT prrelid::regclass::text FROM {entries} WHERE pubupdate ORDER BY 1").split()
 
 
-@pytest.mark.core
-@pytest.mark.parametrize("has_index", [False, True])
+@pytest.mark.parametrize("has_index", [pytest.param(False, marks=pytest.mark.core), True])
 def test_a_partition_is_compared_until_it_has_an_identity(db, has_index):
     if has_index:
         db.sql("CREATE UNIQUE INDEX own ON t (id, month); ALTER TABLE t REPLICA IDENTITY USING INDEX own")

@@ -183,7 +183,6 @@ def test_a_hashed_number_stays_text(db, cli):
     cli.run("pipeline", "verify", "shop")
 
 
-@pytest.mark.core
 def test_stored_text_becomes_decimals_without_a_read_of_the_database(db, cli):
     db.sql(f"""{PAYMENTS} ALTER TABLE t ADD huge numeric DEFAULT {HUGE};
         CREATE TABLE parent (id numeric PRIMARY KEY);

@@ -111,8 +111,15 @@ def test_slow_views_leave_room_for_a_quick_one(serve, eventually):
     assert lake.sql("SELECT max(version) AS v FROM (DESCRIBE HISTORY slow_0)").to_pylist() == [{"v": 0}]
 
 
-@pytest.mark.parametrize("fault", [pytest.param(signal.SIGKILL, marks=pytest.mark.core), signal.SIGSTOP])
-@pytest.mark.parametrize("write", ["CREATE TABLE counts AS", "INSERT INTO counts"])
+@pytest.mark.parametrize(
+    ("write", "fault"),
+    [
+        pytest.param("INSERT INTO counts", signal.SIGKILL, marks=pytest.mark.core),
+        ("INSERT INTO counts", signal.SIGSTOP),
+        ("CREATE TABLE counts AS", signal.SIGKILL),
+        ("CREATE TABLE counts AS", signal.SIGSTOP),
+    ],
+)
 def test_a_write_commits_once_when_its_node_fails(cluster, eventually, fault, write):
     nodes = [cluster.start_compute(name) for name in ("first", "second")]
     sql(cluster, f"CREATE TABLE big AS SELECT id FROM range({ROWS}); CREATE TABLE other (id INT)")
@@ -168,7 +175,6 @@ def test_views_stay_exact_while_their_nodes_fail(cluster, eventually):
     assert sql(cluster, "SELECT DISTINCT drift FROM table_changes('drift', 0)") == [{"drift": 0}]
 
 
-@pytest.mark.core
 def test_a_pipeline_moves_only_to_a_node_with_its_secrets(cluster, cli, eventually):
     secret = {"MASK_SECRET": "a secret of enough length for a mask"}
     stop(cluster.nodes[0])

@@ -130,8 +130,12 @@ def proto_fields(service):
     return found
 
 
-@pytest.mark.parametrize("table", PLAN["local"])
-@pytest.mark.core
+CORE_TABLES = ["scd1", "debezium", "partitioned", "append"]
+
+
+@pytest.mark.parametrize(
+    "table", [pytest.param(name, marks=pytest.mark.core) if name in CORE_TABLES else name for name in PLAN["local"]]
+)
 def test_table_opens_and_continues(released, table):
     for name, found in observe(released, "local", table):
         check(f"local {table}: {name}", found)

@@ -142,11 +142,10 @@ def test_random_queries_equal_duckdb(open_tables, number):
             compare(query(rng, operator, *(inputs if rng.random() < 0.7 else reversed(inputs))))
 
 
-@pytest.mark.core
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize("number", range(25 if IS_FULL_TIER else 1))
 def test_random_scoped_statements_equal_duckdb(open_tables, number):
-    """DuckDB's optimizer has such faults too, so it is off. It is right for the default tier's fixed seed."""
+    """DuckDB's optimizer has such faults too, so it is off. It is right for the fixed seed below the full tier."""
     seed, count = (f"{SEED} {number}", 200) if IS_FULL_TIER else (1, 100)
     compare = open_tables(seed, "SET threads = 1; PRAGMA disable_optimizer")
     statements = Statements(random.Random(seed), ["a", "b", "b", "few", "few", "emptied"])

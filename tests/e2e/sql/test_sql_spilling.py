@@ -40,15 +40,20 @@ QUERIES = {
     "latest row": f"SELECT {ONE} FROM (SELECT * FROM a QUALIFY row_number() OVER (PARTITION BY k ORDER BY s) = 1)",
     "lateral": f"SELECT {BOTH} FROM a, LATERAL (SELECT * FROM b WHERE b.k = a.k ORDER BY b.s LIMIT 1) b",
 }
+CORE = ["full", "not in fewer", "latest row"]
 
 
-@pytest.mark.core
-def test_joins_and_windows_beyond_memory_equal_duckdb(cli):
+@pytest.mark.parametrize(
+    "names",
+    [pytest.param(CORE, marks=pytest.mark.core), [name for name in QUERIES if name not in CORE]],
+    ids=["core", "others"],
+)
+def test_joins_and_windows_beyond_memory_equal_duckdb(cli, names):
     reference = duckdb.connect().execute(TABLES)
     cli.run("sql", TABLES)
-    for name, query in QUERIES.items():
-        rows = [tuple(row.values()) for row in cli.json("sql", query, *SMALL)]
-        assert rows == reference.execute(query).fetchall(), name
+    for name in names:
+        rows = [tuple(row.values()) for row in cli.json("sql", QUERIES[name], *SMALL)]
+        assert rows == reference.execute(QUERIES[name]).fetchall(), name
 
 
 def test_what_cannot_spill_fails_with_its_cause(cli):

@@ -27,7 +27,6 @@ RIGHT = {
 }
 
 
-@pytest.mark.core
 def test_only_wrong_views_are_recomputed_and_only_once(cli):
     """The archive has `TABLE` and these views, from a build with the faults. Never regenerate it."""
     with tarfile.open(Path(__file__).parents[1] / "released/views/planner-faults.tar.xz") as archive:
@@ -71,8 +70,7 @@ RIGHT_IN_0_6 = {
 }
 
 
-@pytest.mark.core
-@pytest.mark.parametrize("is_served", [False, True])
+@pytest.mark.parametrize("is_served", [False, pytest.param(True, marks=pytest.mark.core)])
 def test_a_wrong_view_is_not_current_until_it_is_recomputed(cli, serve, is_served):
     """The archive has `ORDERS` and these views, from release 0.6.0. Never regenerate it."""
     with tarfile.open(Path(__file__).parents[1] / "released/views/release-0.6.0.tar.xz") as archive:

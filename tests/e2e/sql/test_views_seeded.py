@@ -27,7 +27,7 @@ NAMES = ", ".join(COLUMNS)
 SHORT_RETENTION = "delta.deletedFileRetentionDuration = '0 seconds', tidegate.maintenance = manual"
 DISTURBANCES = ["kill", "compact", "add column", "vacuum", "restore", "empty"]
 # This many consecutive scenarios share the operators among their views.
-SHARES = 4
+SHARES = 8
 SCENARIOS = range(40 if os.environ.get("TIDEGATE_TEST_TIER") == "full" else SHARES)
 
 
