@@ -117,7 +117,11 @@ class Scenario:
             if done.returncode == 0:
                 return
             questions = set(re.findall(r"table alter (\S+) --allow-column (\w+)", done.stdout + done.stderr))
-            assert questions, done.stderr
+            # Accepting a rename without naming it is the answer that tells Tidegate the least.
+            splits = set(re.findall(r"table acknowledge (\S+) --code COLUMN_SPLIT", done.stderr))
+            assert questions or splits, done.stderr
+            for table in sorted(splits):
+                self.command("table", "acknowledge", table, "--code", "COLUMN_SPLIT", code=0)
             for table, column in sorted(questions):
                 if self.is_hidden(column):
                     self.command("table", "hide", table, "--exclude", column, "--allow-remains", code=0)
