@@ -48,6 +48,7 @@ class Scenario:
     """
 
     key = {"id": 1}
+    reports_renames = True
 
     def __init__(self, cli, label):
         self.cli = cli
@@ -120,6 +121,7 @@ class Scenario:
             # Accepting a rename without naming it is the answer that tells Tidegate the least.
             splits = set(re.findall(r"table acknowledge (\S+) --code COLUMN_SPLIT", done.stderr))
             assert questions or splits, done.stderr
+            assert not (splits and self.reports_renames), done.stderr
             for table in sorted(splits):
                 self.command("table", "acknowledge", table, "--code", "COLUMN_SPLIT", code=0)
             for table, column in sorted(questions):
@@ -301,6 +303,7 @@ class DebeziumScenario(Scenario):
     """Events show no statement, only the names, the order and the values of their fields."""
 
     migrations = ["rename", "swap", "take_name", "drop", "copy", "invalid_event", "wrong_type", "truncated_event"]
+    reports_renames = False
 
     def __init__(self, cli, number):
         super().__init__(cli, f"debezium {number}")

@@ -28,7 +28,7 @@ SHORT_RETENTION = "delta.deletedFileRetentionDuration = '0 seconds', tidegate.ma
 DISTURBANCES = ["kill", "compact", "add column", "vacuum", "restore", "empty"]
 # This many consecutive scenarios share the operators among their views.
 SHARES = 8
-SCENARIOS = range(40 if os.environ.get("TIDEGATE_TEST_TIER") == "full" else SHARES)
+SCENARIOS = range(10 * SHARES if os.environ.get("TIDEGATE_TEST_TIER") == "full" else SHARES)
 
 
 class Scenario:
