@@ -24,6 +24,8 @@ pub(crate) struct Input {
     pub(crate) is_inexact: bool,
     /// Whether `AT MOST EVERY` keeps it at an earlier transaction.
     pub(crate) is_postponed: bool,
+    /// Whether its mirror has committed a later version, and offers that only when the other tables have followed.
+    pub(crate) is_withheld: bool,
 }
 
 /// The inputs of one view, taken together.
@@ -36,6 +38,8 @@ pub(crate) struct Choice {
     pub(crate) combines_mirrored: bool,
     /// Whether an input from a mirror is postponed.
     pub(crate) is_postponed: bool,
+    /// Whether an input has a later version than it offers.
+    pub(crate) is_withheld: bool,
     pub(crate) not_ready: Option<String>,
     pub(crate) stale: Option<String>,
     pub(crate) unaligned: Option<String>,
@@ -48,6 +52,7 @@ impl Choice {
             if !input.mirrors.is_empty() {
                 choice.combines_mirrored |= input.is_inexact || !choice.mirrors.is_empty();
                 choice.is_postponed |= input.is_postponed;
+                choice.is_withheld |= input.is_withheld;
                 choice.unaligned = choice.unaligned.or(input.unaligned);
             }
             choice.versions.insert(input.id, input.version);
@@ -109,6 +114,17 @@ mod tests {
         assert_eq!(inexact(&polled, &local), None);
         assert_eq!(inexact(&logged, &polled).as_deref(), Some("polled"));
         assert!(inexact(&logged, &input(Some("bank"), None)).is_some());
+    }
+
+    #[test]
+    fn one_withheld_input_makes_the_choice_withheld() {
+        let offered = input(Some("shop"), None);
+        let withheld = Input {
+            is_withheld: true,
+            ..offered.clone()
+        };
+        assert!(Choice::of(vec![withheld, offered.clone()]).is_withheld);
+        assert!(!Choice::of(vec![offered]).is_withheld);
     }
 
     #[test]

@@ -297,6 +297,7 @@ impl Pass {
 
     fn mirrored(&mut self, table: &str, mirrored: MirroredTable) -> Result<Input> {
         let mut input = self.head(table)?;
+        let head = input.version;
         input.mirrors.insert(mirrored.pipeline);
         match mirrored.point {
             Point::Exact(version) => input.version = version.0,
@@ -313,6 +314,7 @@ impl Pass {
                 input.unaligned = Some(format!("table {table} does not follow the database's log"));
             }
         }
+        input.is_withheld = input.version < head;
         if let Some(reason) = input.not_ready.as_ref().or(input.stale.as_ref()) {
             self.table_obstacles
                 .insert(table.to_owned(), reason.clone());
@@ -493,9 +495,9 @@ impl Pass {
         let has_read = (read == choice.versions && is_planned)
             || last.is_some_and(|last| last.given == choice.versions && last.recorded == read);
         if has_read && !is_modified && !has_expired {
-            // A mirror can offer an earlier version again, and having read that says nothing about the later failure.
-            report.has_caught_up =
-                !last.is_some_and(|last| last.error.is_some() && choice.is_before(&last.failed_at));
+            // A mirror can offer an earlier version again, and having read that says nothing about a failure at a later
+            // one. The failed attempt cannot decide this, because another process may have made it.
+            report.has_caught_up = !choice.is_withheld;
             return Ok(ViewNeed::Nothing);
         }
         if choice.is_before(&read) {
