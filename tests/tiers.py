@@ -67,6 +67,7 @@ RUST_OUTSIDE_CORE = (
     "tests/main product::captures::pg_string_equals_its_source_in_any",
     "tests/main product::captures::pg_string_is_unchanged",
     "tests/main product::cases::cases_pass_in_little",
+    "tests/main product::cases::every_case_passes_on",
     "tests/main product::cases::order_free",
     "tests/main product::endpoint::a_process_serves",
     "tests/main product::foreign::rewritten_rows",

@@ -69,4 +69,4 @@ def check_transfers(db, serve, sums, writes):
         transfers.result()
 
 
-SIZES = [pytest.param(20, 4, marks=pytest.mark.core), pytest.param(1000, 200, marks=pytest.mark.slow)]
+SIZES = [pytest.param(8, 4, marks=pytest.mark.core), pytest.param(1000, 200, marks=pytest.mark.slow)]

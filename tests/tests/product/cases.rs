@@ -1,4 +1,4 @@
-//! Every scenario case on the command line, and samples in other orders and batches and in little memory.
+//! Every scenario case in process and on the command line, and samples in other orders and batches and in little memory.
 
 use std::sync::Mutex;
 
@@ -39,6 +39,12 @@ fn check_all(cases: &[Case], check: impl Fn(&Case) -> Result<()> + Sync) -> Resu
         failed.join("\n")
     );
     Ok(())
+}
+
+#[test]
+fn every_case_passes_in_process() -> Result<()> {
+    let cases = case::discover(&workspace::tests_dir("cases"))?;
+    check_all(&cases, |case| case.run(&InProcess::new()?))
 }
 
 #[test]
