@@ -10,7 +10,7 @@ use anyhow::{Context, Result, bail, ensure};
 use arrow::datatypes::{DataType, Field};
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom as _;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use serde_json::{Map, Value, json};
 use tidegate_change::history::as_of_filter;
 use tidegate_change::spec::ResolvedSpec;

@@ -9,7 +9,7 @@ use arrow::array::{
     new_null_array,
 };
 use arrow::error::ArrowError;
-use ring::hmac;
+use aws_lc_rs::hmac;
 use serde_json::Value;
 use tidegate_change::spec::{AbsentFields, Hiding, Mask, ResolvedSpec, TableLayout};
 use tidegate_change::{Code, Digest, Error, Result, SecretPlace, SourceBatch};

@@ -11,7 +11,6 @@ use std::time::Duration;
 
 use rustls::RootCertStore;
 use rustls::client::verify_server_name;
-use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
@@ -23,16 +22,6 @@ use tonic::codegen::http::Uri;
 
 /// Certificates that are remembered as those of nodes: messages of the log come by the thousand.
 const KNOWN_MAX: usize = 1_024;
-
-/// The cryptography of every TLS configuration. Dependencies enable a second provider, so rustls has no default.
-#[must_use]
-#[expect(
-    deprecated,
-    reason = "the other provider would add a large C library to the Rust client"
-)]
-pub fn tls_provider() -> Arc<CryptoProvider> {
-    Arc::new(ring::default_provider())
-}
 
 /// Where a request comes from. The listener adds it to the extensions of each request.
 #[derive(Clone, Debug)]
@@ -73,7 +62,7 @@ impl Trust {
                 .add(certificate)
                 .map_err(|e| invalid().with_source(e))?;
         }
-        let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), tls_provider())
+        let verifier = WebPkiClientVerifier::builder(Arc::new(roots))
             .build()
             .map_err(|e| invalid().with_source(e))?;
         Ok(Self {

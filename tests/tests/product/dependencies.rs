@@ -32,7 +32,7 @@ const SEVERAL: [(&str, &str); 23] = [
     ("base64", "tonic is on 0.22, arrow on 0.23"),
     ("cpufeatures", "openraft's quorum-set and blake3 differ"),
     ("foldhash", "follows hashbrown"),
-    ("getrandom", "ring, rand and tempfile are on three majors"),
+    ("getrandom", "rand and tempfile differ"),
     ("hashbrown", "dashmap, lru and indexmap are on three majors"),
     ("heck", "the macros of apache-avro and clap differ"),
     ("itertools", "datafusion and delta_kernel differ"),

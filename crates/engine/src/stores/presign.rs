@@ -1,9 +1,9 @@
 //! Presigned URLs, which RDS and MSK accept as passwords. `object_store` presigns only for S3.
 
+use aws_lc_rs::{digest, hmac};
 use chrono::DateTime;
 use object_store::aws::AwsCredential;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
-use ring::{digest, hmac};
 
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'-')

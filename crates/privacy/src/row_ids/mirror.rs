@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use ring::digest::{Context, Digest, SHA256, digest};
+use aws_lc_rs::digest::{Context, Digest, SHA256, digest};
 use serde::{Deserialize, Serialize};
 use tidegate_change::SecretPlace;
 

@@ -3,9 +3,11 @@
 //! Claims are checked here because `jsonwebtoken` reads the system clock, and rejects fractional timestamps when
 //! `serde_json` has arbitrary precision.
 
+use aws_lc_rs::signature::{
+    self, RsaPublicKeyComponents, UnparsedPublicKey, VerificationAlgorithm,
+};
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use jsonwebtoken::{Algorithm, AlgorithmFamily, DecodingKey, DecodingKeyKind};
-use ring::signature::{self, RsaPublicKeyComponents, UnparsedPublicKey, VerificationAlgorithm};
 use serde_json::Value;
 use tidegate_change::{Code, Error, Result};
 use tidegate_engine::access::{Principal, Role};

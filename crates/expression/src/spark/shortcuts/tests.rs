@@ -8,7 +8,7 @@ use arrow::array::{
 };
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tidegate_change::spec::Dialect;
 
 use crate::Compiled;
