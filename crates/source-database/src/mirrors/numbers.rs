@@ -25,7 +25,6 @@ use tidegate_change::spec::{
 use tidegate_change::{
     Code, Error, Kind, LastingWarnings, Result, TableSpec, Warning, WarningCode, types,
 };
-use tidegate_cluster::format::Feature;
 use tidegate_query::ReadOptions;
 use tidegate_stream::host::blocking;
 
@@ -186,10 +185,6 @@ fn is_acknowledged(
 }
 
 impl MirrorSession {
-    pub(super) fn has_exact_values(&self) -> bool {
-        Feature::EXACT_VALUES.is_in(self.host.sink.local_state().protocol)
-    }
-
     /// `renames` are those that the table is about to follow.
     fn number_columns(
         &self,
@@ -246,7 +241,7 @@ impl MirrorSession {
         digits: &FieldDigits,
         renames: &[(String, String)],
     ) -> Result<Layout> {
-        if layout.numbers.is_empty() || !self.has_exact_values() {
+        if layout.numbers.is_empty() {
             return Ok(layout);
         }
         let stored = match self.stored(table) {
@@ -300,7 +295,7 @@ impl MirrorSession {
         } else {
             &share.layout
         };
-        if layout.numbers.is_empty() || self.stored(table).is_none() || !self.has_exact_values() {
+        if layout.numbers.is_empty() || self.stored(table).is_none() {
             return Ok(FieldDigits::new());
         }
         let layout = if is_member {
@@ -335,7 +330,7 @@ impl MirrorSession {
         layout: &Layout,
         incoming: &FieldDigits,
     ) -> Result<()> {
-        if layout.numbers.is_empty() || !self.has_exact_values() {
+        if layout.numbers.is_empty() {
             return Ok(());
         }
         let stored = self.host.sink.resolved(table).await?;
@@ -505,12 +500,7 @@ impl MirrorSession {
         let is_settled = known.numbers_digest == digest
             && !known.is_first_copy
             && (digest.is_some() || known.numeric_strings.is_empty());
-        if is_settled
-            || has_parked
-            || self.stored(table).is_none()
-            || !self.has_exact_values()
-            || self.awaits_copy(table)
-        {
+        if is_settled || has_parked || self.stored(table).is_none() || self.awaits_copy(table) {
             return Ok(());
         }
 

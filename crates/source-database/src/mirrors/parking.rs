@@ -9,7 +9,6 @@ use std::collections::BTreeMap;
 use tidegate_capture::mirror::{Checkpoint, Delivery, MirrorName, News, Status};
 use tidegate_change::pipeline::HaltCause;
 use tidegate_change::{Kind, Result};
-use tidegate_cluster::format::Feature;
 use tidegate_query::replayable;
 use tidegate_stream::session;
 use tidegate_stream::spec::{Target, is_plain};
@@ -47,11 +46,7 @@ impl MirrorSession {
             return self.retried_error(name).is_none();
         }
         let table = MirrorName::parse(name).table;
-        let protocol = self.host.sink.local_state().protocol;
-        if !Feature::PARKED_CHANGES.is_in(protocol)
-            || self.stored(table).is_none()
-            || !self.target(table).is_some_and(is_irreplaceable)
-        {
+        if self.stored(table).is_none() || !self.target(table).is_some_and(is_irreplaceable) {
             return false;
         }
 

@@ -106,10 +106,7 @@ impl MirrorSession {
                     .remote
                     .iter()
                     .all(|file| file.unrepresentable.is_empty());
-            let Some(target) = self
-                .target(table)
-                .filter(|_| !is_clean && self.has_exact_values())
-            else {
+            let Some(target) = self.target(table).filter(|_| !is_clean) else {
                 continue;
             };
             let (_, spec) = self.host.sink.latest(table).await?;
@@ -145,7 +142,7 @@ impl MirrorSession {
 
     /// Lets the tables whose `SET_TO_NULL` was acknowledged under an earlier release keep storing NULL. It runs once.
     pub(super) async fn adopt_null_choices(&mut self) -> Result<()> {
-        if self.checkpoint.database().has_adopted_null_choices || !self.has_exact_values() {
+        if self.checkpoint.database().has_adopted_null_choices {
             return Ok(());
         }
         let tables = self.checkpoint.tables.keys();

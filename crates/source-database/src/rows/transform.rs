@@ -16,7 +16,6 @@ use tidegate_capture::{Layout, ORIGINALS, Staged, StagedWriter};
 use tidegate_change::numbers::{VALUE_TYPES, element_type};
 use tidegate_change::source::SourceOperation;
 use tidegate_change::{Error, LastingWarnings, Result, capture};
-use tidegate_cluster::format::Feature;
 use tidegate_engine::statements::ViewCounts;
 use tidegate_query::Rows;
 use tidegate_stream::host::{Host, ROW_NUMBER, TransformInput};
@@ -85,8 +84,7 @@ impl Transform {
         };
         let empty = RecordBatch::new_empty(Arc::new(Schema::new(input.fields.clone())));
         let selected = BooleanArray::from(Vec::<bool>::new());
-        let protocol = host.sink.local_state().protocol;
-        if transform.filter.is_none() && Feature::EXACT_VALUES.is_in(protocol) {
+        if transform.filter.is_none() {
             let rows = transform.numbered(&empty, &selected)?;
             transform.numbers = Box::pin(transform.plan_numbers(spec, &rows)).await?;
         }
