@@ -181,8 +181,6 @@ pub struct Work {
     pub role: BatchRole,
     /// What the order of its events means.
     pub input_order: InputOrder,
-    /// Whether the cluster's protocol has the rules that keep events and files from giving wrong rows.
-    pub has_safe_defaults: bool,
     /// Memory and temporary space; a worker on another machine puts its own in their place.
     pub limits: Limits,
     /// Indexes that this node has open.

@@ -11,9 +11,9 @@ use tidegate_delta::{Domain, TableSnapshot};
 ///
 /// A cluster has one active protocol, in its Raft state. A new entry, field of an entry, task or stored format needs a new
 /// protocol and a [`Feature`], because an older member would silently drop what it does not know.
-pub const PROTOCOL: u32 = 12;
+pub const PROTOCOL: u32 = 13;
 /// The oldest protocol that this build runs. The leader of a cluster with an older one activates this one before other work.
-pub const PROTOCOL_MIN: u32 = 11;
+pub const PROTOCOL_MIN: u32 = 12;
 /// The latest table format that this build writes to. Tables without [`TABLE_DOMAIN`] have format 1, and
 /// an erasure raises it to 2, because an older release would let the keys return.
 const TABLE: u32 = 2;
@@ -61,7 +61,7 @@ impl Protocols {
         let message =
             format!("node {peer}: expected cluster protocol version {self}, found {theirs}");
         Err(Error::new(Code::InvalidArgument, message).with_hint(
-            "upgrade the node with the older release; a node older than 0.7.0 cannot run beside this one, so stop all of them first",
+            "upgrade the node with the older release; a node older than 0.8.0 cannot run beside this one, so stop all of them first",
         ))
     }
 }
@@ -103,71 +103,10 @@ pub struct Feature {
 }
 
 impl Feature {
-    /// An older node knows only the legacy dialect for a snapshot's scope, and as the default of a pipeline.
-    pub const SPARK_CONDITIONS: Self = Self {
-        name: "conditions in Spark's dialect",
-        protocol: 12,
-    };
-
-    /// An older node would still find the forgotten ids of files in the archive, and skip their reload.
-    pub(crate) const FORGOTTEN_BATCH_IDS: Self = Self {
-        name: "statements that empty a table with more than 256 batches",
-        protocol: 12,
-    };
-
-    /// An older node would never report that its flow has caught up.
-    pub const CAUGHT_UP_FLOWS: Self = Self {
-        name: "flows that wait for other flows",
-        protocol: 12,
-    };
-
-    /// An older worker would refuse a parked change, and an older coordinator would let it expire.
-    pub const PARKED_CHANGES: Self = Self {
-        name: "parked changes of stopped tables",
-        protocol: 12,
-    };
-
-    /// An older node would neither convert a mirror's numbers to decimals, nor read an infinite date as a bound.
-    pub const EXACT_VALUES: Self = Self {
-        name: "exact values of mirrors",
-        protocol: 12,
-    };
-
-    /// An older node would break ties by value, and would not stop a table whose rows become wrong.
-    pub const SAFE_DEFAULTS: Self = Self {
-        name: "the safe defaults for events and files",
-        protocol: 12,
-    };
-
-    /// An older node would neither rewrite files for other engines, nor give catalog entries their own location.
-    pub const PROTECTED_READERS: Self = Self {
-        name: "the protections for other engines",
-        protocol: 12,
-    };
-
-    /// An older leader would give a compute node a vote.
-    pub const COMPUTE_NODES: Self = Self {
-        name: "compute nodes",
-        protocol: 12,
-    };
-
-    /// An older member cannot read the job of a statement.
-    pub const STATEMENT_JOBS: Self = Self {
-        name: "retry ids of statements",
-        protocol: 12,
-    };
-
-    /// An older coordinator would take over such a job, and apply all of its files. Until this is active, the option is
-    /// ignored, so a batch id with a late file fails.
-    pub const NEW_FILES: Self = Self {
-        name: "batches of only the new files",
-        protocol: 12,
-    };
-
-    /// An older node would store the events' values in a generated column, and would read a seed as events.
-    pub const DIMENSIONS: Self = Self {
-        name: "generated columns and seeds",
-        protocol: 12,
+    /// An older node would take the acceptance of one occurrence for a permanent one.
+    pub const STOP_RECORDS: Self = Self {
+        name: "acceptances of one occurrence",
+        protocol: 13,
     };
 
     // The features below are always active. Only the state machine checks them, because a member that replays the entries

@@ -50,8 +50,6 @@ pub struct DecodePlan {
     pub(crate) samples_forms: bool,
     /// Whether every row is examined for a new list of fields, instead of only the first of each chunk.
     pub(crate) lists_all_fields: bool,
-    /// Whether the cluster's protocol has the rules that keep events and files from giving wrong rows.
-    pub(crate) has_safe_defaults: bool,
 }
 
 /// How the format wraps rows.
@@ -148,7 +146,6 @@ impl DecodePlan {
             keys: keys.collect(),
             digest_key: None,
             lists_all_fields: false,
-            has_safe_defaults: true,
             samples_forms: table.hides_columns()
                 && !matches!(source.format, SourceFormat::Postgres | SourceFormat::Delta),
             notes_field_order: table.hides_columns()
@@ -185,16 +182,6 @@ impl DecodePlan {
     #[must_use]
     pub fn listing_all_fields(mut self, is_wanted: bool) -> Self {
         self.lists_all_fields = is_wanted;
-        self
-    }
-
-    /// Turns off the safe defaults for a cluster whose protocol lacks them, so that all its nodes decode alike.
-    #[must_use]
-    pub fn with_safe_defaults(mut self, are_active: bool) -> Self {
-        self.has_safe_defaults = are_active;
-        if let Some(tabular) = &mut self.tabular {
-            tabular.flat.has_safe_defaults = are_active;
-        }
         self
     }
 

@@ -414,7 +414,7 @@ impl FileReader<'_> {
                     .or_else(|| is_repeated.then(|| "TRUE".to_owned())),
                 // The ledger identifies an export by this text, which is written for the legacy dialect.
                 scope_dialect: None,
-                is_correction: is_repeated && self.session.has_safe_defaults(),
+                is_correction: is_repeated,
             }),
             ..Delivery::default()
         })

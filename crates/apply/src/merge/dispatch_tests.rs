@@ -53,7 +53,6 @@ impl Table {
         let work = Work {
             role: Default::default(),
             input_order: Default::default(),
-            has_safe_defaults: true,
             ancestors: Vec::new(),
             source_snapshot: None,
             root: self.root.clone(),

@@ -12,7 +12,7 @@ use tidegate_change::SourceBatch;
 use tidegate_change::key::CanonicalKeys;
 use tidegate_change::sequence::SequenceEncoder;
 use tidegate_change::source::InvalidEvent;
-use tidegate_change::spec::{OnUnrepresentable, TableLayout};
+use tidegate_change::spec::TableLayout;
 use tidegate_decode::{Chunk, Chunks, DecodePlan, Findings, Input};
 use tidegate_decode::{NamedInput, open_part, open_rows};
 use tidegate_merge::EventKind;
@@ -75,7 +75,6 @@ pub(crate) fn prepare(
     let plan = decode_plan(spec, sources, directory)?
         .with_order(spec.order.rules.clone())
         .listing_all_fields(spec.evolved)
-        .with_safe_defaults(spec.has_safe_defaults)
         .with_digest_key(spec.masks()?.and_then(|masks| masks.digest_key()));
     // The layout does not resolve while columns that it names are still to be inferred.
     let layout = spec.resolved.layout();
@@ -118,18 +117,9 @@ pub(crate) fn decode_plan(
     sources: &[NumberedSource<'_>],
     directory: &SpillDirectory,
 ) -> Result<DecodePlan> {
-    // Older nodes store NULL by default, and all readers of a batch must agree.
-    let former = (!spec.has_safe_defaults).then(|| {
-        let mut former = spec.clone();
-        let policy = &mut former.resolved.spec.on_unrepresentable;
-        policy.get_or_insert(OnUnrepresentable::Null);
-        former
-    });
-    snapshot::decode_plan(
-        former.as_ref().unwrap_or(spec),
-        sources.len(),
-        |plan, at| open_source(plan, &sources[at], directory),
-    )
+    snapshot::decode_plan(spec, sources.len(), |plan, at| {
+        open_source(plan, &sources[at], directory)
+    })
 }
 
 /// The chunks of a source, sized for the memory of one thread.

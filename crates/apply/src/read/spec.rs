@@ -56,9 +56,10 @@ pub struct ReadSpec {
     /// Only the node that settles needs it.
     #[serde(skip)]
     pub(crate) ddl: DdlMemory,
-    /// As [`Work::has_safe_defaults`].
+    /// This is always true. A worker of release 0.8.0 reads a missing field as false and silently uses older defaults,
+    /// so the field is sent while protocol 12 can be active.
     #[serde(default)]
-    pub(crate) has_safe_defaults: bool,
+    has_safe_defaults: bool,
     /// Set if the source's order breaks ties.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) input_order: Option<InputOrder>,
@@ -133,11 +134,11 @@ impl ReadSpec {
             .map(|own| own.fingerprint(&work.resolved.spec.name, stored.fingerprint.as_ref()))
             .transpose()?;
         let erased = Ledger::load_if_any(&work.root, &work.snapshot).await?;
-        let is_dated = erased.is_some() && work.has_safe_defaults;
-        let dated = work.sources.iter().filter(|_| is_dated);
+        let dated = work.sources.iter().filter(|_| erased.is_some());
+        let written_ms = dated.map(|source| source.written_ms).collect();
         let spec = Self {
             erased: erased.map(Arc::new),
-            written_ms: dated.map(|source| source.written_ms).collect(),
+            written_ms,
             mask_secret: fingerprint.flatten(),
             identity: stored
                 .identity
@@ -151,7 +152,6 @@ impl ReadSpec {
             stored_masks: stored,
             deliveries: Deliveries::load(work).await?,
             ddl: work.snapshot.domain(DDL_DOMAIN)?,
-            has_safe_defaults: work.has_safe_defaults,
             input_order: super::tie_plan::input_order(work),
             accepted: can_stop(work)
                 .then(|| work.snapshot.domain(Domain::AcceptedCauses))
@@ -226,8 +226,7 @@ impl ReadSpec {
 
 /// A mirror repairs its tables itself, and a replay repeats batches that are already committed.
 fn can_stop(work: &Work) -> bool {
-    work.has_safe_defaults
-        && work.resolved.spec.source.format != SourceFormat::Postgres
+    work.resolved.spec.source.format != SourceFormat::Postgres
         && !matches!(work.role, BatchRole::Replay { .. })
 }
 
@@ -239,8 +238,7 @@ fn can_convert_to_doubles(work: &Work) -> bool {
 
 /// Most tables have no such string, so their files are not searched for those of other engines, which prevent a rewrite.
 fn can_convert_text(work: &Work) -> bool {
-    work.has_safe_defaults
-        && (!work.resolved.empty_fields.is_empty() || text_sequence::has_text(&work.resolved))
+    (!work.resolved.empty_fields.is_empty() || text_sequence::has_text(&work.resolved))
         && can_convert_to_doubles(work)
         && work.snapshot.files.iter().all(|file| file.is_own())
 }

@@ -240,8 +240,7 @@ impl StoredSequences {
         } else {
             Progress::default()
         };
-        let is_unchecked =
-            has_text && work.has_safe_defaults && !snapshot.domains.contains_key(Domain::TextOrder);
+        let is_unchecked = has_text && !snapshot.domains.contains_key(Domain::TextOrder);
         Ok(Self {
             is_empty: snapshot.files.is_empty() && progress.watermark.is_null(),
             watermark: progress.highest_watermark().clone(),
@@ -310,7 +309,7 @@ pub(super) fn decide(spec: &ReadSpec, batch: &SequenceForms) -> Result<TextOrder
     let resolved = &spec.resolved;
     let stored = &spec.sequences;
     let names = resolved.spec.sequence_by.as_ref().map(|by| by.names());
-    let Some(names) = names.filter(|_| spec.has_safe_defaults) else {
+    let Some(names) = names else {
         return Ok(TextOrder::Kept(Vec::new()));
     };
     let accepted = spec.accepted.as_ref();

@@ -24,9 +24,6 @@ pub struct TiePlan {
 /// The order of a batch's input, if its table uses that.
 pub(super) fn input_order(work: &Work) -> Option<InputOrder> {
     let spec = &work.resolved.spec;
-    if !work.has_safe_defaults {
-        return None;
-    }
     // Only a corrected export, or another scope, repeats a snapshot's version.
     if spec.mode == TableMode::Snapshot {
         return Some(InputOrder::Unordered);

@@ -121,8 +121,7 @@ pub(crate) async fn serve(context: &Context, config: Config, extra: &[Install]) 
     let notice = check_variables(&config)?;
     let stopped = stop_signal()?;
     let (warnings, extensions) = (config.warnings(), [EXTENSIONS, extra].concat());
-    let start = || Node::start_with(config.clone(), context.open_options(), &extensions);
-    let mut node = start().await?;
+    let mut node = Node::start_with(config, context.open_options(), &extensions).await?;
     context.say(&format!("serving on {}", node.endpoint()));
     if let Some(url) = node.http_url() {
         context.say(&format!("console on {url}"));
@@ -132,18 +131,12 @@ pub(crate) async fn serve(context: &Context, config: Config, extra: &[Install]) 
         tracing::info!(target: "tidegate::node", "{notice}");
     }
 
-    let mut stopped = std::pin::pin!(stopped);
-    loop {
-        let end = tokio::select! {
-            () = &mut stopped => break,
-            end = node.failed() => end,
-        };
-        match end {
-            NodeEnd::Failed(error) => return Ok(Served::Failed(error)),
-            NodeEnd::Refused(error) => return Err(error),
-            NodeEnd::Outdated => node.stop().await?,
-        }
-        node = start().await?;
+    tokio::select! {
+        () = stopped => {}
+        end = node.failed() => return match end {
+            NodeEnd::Failed(error) => Ok(Served::Failed(error)),
+            NodeEnd::Refused(error) => Err(error),
+        },
     }
     context.say("stopping");
     node.stop().await.map(|()| Served::Stopped)

@@ -95,7 +95,7 @@ impl Decoder<'_> {
         // By reference from here on: both are large.
         let position = entry.as_mut().map(|entry| {
             entry.set_operation(operation);
-            let topic = || plain(record.topic).filter(|_| self.plan.has_safe_defaults);
+            let topic = || plain(record.topic);
             let topic = entry.kind.is_dated().then(topic).flatten();
             self.tracker.position(entry, (&place, topic), digests)
         });

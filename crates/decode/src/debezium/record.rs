@@ -134,7 +134,7 @@ impl<'a> Record<'a> {
     /// What the table needs to know about the event's transaction.
     #[inline]
     pub(super) fn transaction_place(&self, plan: &DecodePlan) -> Option<TransactionPlace> {
-        let source = self.source.as_ref().filter(|_| plan.has_safe_defaults)?;
+        let source = self.source.as_ref()?;
         let mut place = TransactionPlace::default();
         if plan.keys.is_empty() {
             place.number = whole(

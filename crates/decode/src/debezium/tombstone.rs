@@ -20,9 +20,7 @@ pub(crate) fn is_flat_tombstone(plan: &DecodePlan, place: Place) -> bool {
 
 /// Why a tombstone among plain rows cannot be applied.
 pub(crate) fn flat_obstacle(plan: &DecodePlan, has_key: bool) -> Option<Warning> {
-    let message = if !plan.has_safe_defaults {
-        "a tombstone deletes nothing in source.format flat; run `tidegate cluster upgrade`"
-    } else if !has_key {
+    let message = if !has_key {
         "a tombstone's key is not an object with the table's key columns, so its row would remain; give the records \
         such keys, or send deletes as rows that `apply_as_deletes` selects"
     } else if !plan.change.orders_tombstones {
@@ -126,7 +124,7 @@ impl<'p> Decoder<'p> {
         let orphan = is_orphan.then(|| Orphan {
             key: digest,
             has_key_columns: image.is_some(),
-            can_be_undated: plan.has_safe_defaults && plan.change.orders_tombstones,
+            can_be_undated: plan.change.orders_tombstones,
             may_be_selected: self.may_select(original_topic(&key).unwrap_or(topic)),
             origin: original_topic(&key).map(str::to_owned),
             at: FoundAt {

@@ -110,11 +110,7 @@ impl Announcements {
         for (change, name) in effects.tables.iter().filter(|_| !is_snapshot) {
             let change = match *change {
                 TableChange::Key if keys.is_empty() || key == keys => continue,
-                TableChange::Created if !plan.has_safe_defaults => continue,
-                TableChange::RenamedTo if !plan.has_safe_defaults => TableChange::Renamed,
-                TableChange::Key if plan.has_safe_defaults && key.is_superset(&keys) => {
-                    TableChange::KeyExtended
-                }
+                TableChange::Key if key.is_superset(&keys) => TableChange::KeyExtended,
                 other => other,
             };
             let name: Vec<&str> = name.iter().map(String::as_str).collect();
@@ -260,7 +256,7 @@ impl<'a> DdlRecord<'a> {
 
     /// None unless the log position orders the statement against every row event. Times are too coarse for that.
     fn sequence(&self, plan: &DecodePlan) -> Option<Value> {
-        if !plan.has_safe_defaults || !plan.change.sequence_by.is_empty() {
+        if !plan.change.sequence_by.is_empty() {
             return None;
         }
         let source = self.source.to_string();

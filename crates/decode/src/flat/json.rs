@@ -133,10 +133,7 @@ fn add_row<'a>(
         sampler.add_json(slots);
     }
     let has_objects = memchr::memrchr(b'{', bytes).is_some_and(|at| at > 0);
-    if has_objects
-        && fields.plan().has_safe_defaults
-        && let Some(column) = wrapped_column(fields.plan(), slots)
-    {
+    if has_objects && let Some(column) = wrapped_column(fields.plan(), slots) {
         rows.refuse_field(place, Some(column), WRAPPERS);
         return Ok(());
     }

@@ -9,7 +9,6 @@ use tidegate_change::source::InputOrder;
 use tidegate_change::spec::Dialect;
 use tidegate_change::{BatchId, BatchResult, Code, Digest, Error, Result, TableVersion, Warning};
 use tidegate_cluster::coordinator::ViewCounts;
-use tidegate_cluster::format::Feature;
 use tidegate_cluster::metadata::limits::SOURCE_BYTES_MAX;
 use tidegate_cluster::metadata::{BatchKey, OffsetRange, ProducerSequence, TableId};
 use tidegate_cluster::{BatchRequest, Workers};
@@ -177,9 +176,7 @@ impl TableEngine {
     pub fn identify(&self, mut submission: Submission) -> BoxFuture<'_, Result<IdentifiedBatch>> {
         Box::pin(async move {
             check_options(&submission.options, &submission.offsets)?;
-            if std::mem::take(&mut submission.options.new_files)
-                && Feature::NEW_FILES.is_in(self.member().protocol())
-            {
+            if std::mem::take(&mut submission.options.new_files) {
                 return Box::pin(super::loads::identify_round(self, submission)).await;
             }
             // With a scope, each part can be a snapshot of its own.
@@ -215,8 +212,7 @@ impl TableEngine {
             };
             let is_plain = keys.is_empty() && !submission.sources.files.is_empty();
             if let Some(snapshot) = &mut submission.options.snapshot {
-                let has_dialects = Feature::SPARK_CONDITIONS.is_in(self.member().protocol());
-                snapshot.scope_dialect = has_dialects.then_some(submission.options.scope_dialect);
+                snapshot.scope_dialect = Some(submission.options.scope_dialect);
                 // Only a pipeline knows which export it corrects.
                 snapshot.is_correction = false;
             }

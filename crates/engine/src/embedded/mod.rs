@@ -347,7 +347,7 @@ impl TableEngine {
     /// `TABLE_EXISTS`, `INVALID_LOCATION`, or what is wrong with the spec.
     pub fn create_table(&self, spec: TableSpec) -> BoxFuture<'_, Result<TableVersion>> {
         Box::pin(async move {
-            statements::check_spec(self, &spec)?;
+            statements::check_spec(&spec)?;
             let location = self.entry_files.new_table_location(&spec).await?;
             let name = spec.name.clone();
             let version = Box::pin(self.create_with_erased_keys(spec, &location)).await?;

@@ -5,7 +5,6 @@ use std::path::PathBuf;
 use tidegate_change::source::InputOrder;
 use tidegate_change::{BatchResult, Result, TableSpec};
 use tidegate_cluster::coordinator::Replacement;
-use tidegate_cluster::format::Feature;
 
 use super::TableEngine;
 use super::apply::{ApplyOptions, Submission};
@@ -29,7 +28,6 @@ impl SeedBatch {
     /// # Errors
     /// Those of [`TableEngine::apply`].
     pub async fn apply(self, tables: &TableEngine, table: &str) -> Result<BatchResult> {
-        Feature::DIMENSIONS.require(tables.member().protocol())?;
         let mut sources = SourceSet::default();
         sources.push("seed.parquet".to_owned(), self.path, None);
         let options = ApplyOptions {
@@ -41,7 +39,7 @@ impl SeedBatch {
             Submission::of_files(table, sources, options, &*tables.options.workers).await?;
         let mut batch = tables.identify(submission).await?;
         if let Some(spec) = self.replacement {
-            check_spec(tables, &spec)?;
+            check_spec(&spec)?;
             batch.request.replacement = Some(Box::new(Replacement::new(move |_| Ok(spec.clone()))));
         }
         tables.run(&batch).await

@@ -8,7 +8,6 @@ use tempfile::TempDir;
 use tidegate_apply::SourceFile;
 use tidegate_apply::edit::RowEditor;
 use tidegate_change::{BatchResult, Digest, Error, Result, TableSpec};
-use tidegate_cluster::format::Feature;
 use tidegate_cluster::metadata::Passage;
 
 use crate::embedded::apply::{ApplyOptions, IdentifiedBatch, Submission};
@@ -41,7 +40,7 @@ impl TableEngine {
     pub fn edit<'a>(&'a self, table: &'a str, edit: Edit) -> BoxFuture<'a, Result<BatchResult>> {
         Box::pin(async move {
             if let Some(spec) = edit.editor.replacement() {
-                check_spec(self, spec)?;
+                check_spec(spec)?;
             }
             self.run(&self.batch_of(table, edit).await?).await
         })
@@ -67,7 +66,7 @@ impl TableEngine {
         Box::pin(async move {
             let spec = edit.editor.replacement().cloned();
             let spec = spec.ok_or_else(|| Error::internal("the statement defines no table"))?;
-            check_spec(self, &spec)?;
+            check_spec(&spec)?;
             let location = self.entry_files.new_table_location(&spec).await?;
             let unborn = self
                 .coordinator
@@ -150,10 +149,7 @@ impl TableEngine {
     }
 }
 
-pub(super) fn check_spec(tables: &TableEngine, spec: &TableSpec) -> Result<()> {
-    if spec.generated_columns().next().is_some() {
-        Feature::DIMENSIONS.require(tables.member().protocol())?;
-    }
+pub(super) fn check_spec(spec: &TableSpec) -> Result<()> {
     check_conditions(spec)?;
     tidegate_apply::check_supported(spec)?;
     spec.validate()

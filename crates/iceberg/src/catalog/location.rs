@@ -14,14 +14,11 @@ use crate::format::metadata::TableMetadata;
 use crate::names;
 use crate::publication::{read_json, write_json};
 
-/// The warning for a spec whose Iceberg entries have the Delta table's location. `has_default` is false while an older
-/// node may register them.
+/// The warning for a spec whose Iceberg entries have the Delta table's location.
 #[must_use]
-pub fn shared_location_warning(spec: &TableSpec, has_default: bool) -> Option<Warning> {
+pub fn shared_location_warning(spec: &TableSpec) -> Option<Warning> {
     let has_entry = spec.iceberg_catalog.is_some() || spec.glue_database.is_some();
-    let is_separate =
-        spec.entry_base().is_some() && (has_default || spec.iceberg_location.is_some());
-    (has_entry && !is_separate).then(shared_location)
+    (has_entry && spec.entry_base().is_none()).then(shared_location)
 }
 
 pub(super) fn shared_location() -> Warning {

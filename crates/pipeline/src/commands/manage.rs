@@ -40,7 +40,7 @@ pub(super) async fn store(
     let state = host.sink.state().await?;
     let record = state.pipelines.get(spec.name());
     let earlier = record.and_then(|record| record.definition.as_deref());
-    let definition = spec.definition(record.map(|record| &**record), state.protocol)?;
+    let definition = spec.definition(record.map(|record| &**record))?;
     let event = match earlier {
         None => Some((Kind::Created, "the pipeline file was stored")),
         Some(old) if old != definition => Some((Kind::Replaced, "the pipeline file was replaced")),

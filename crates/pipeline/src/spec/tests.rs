@@ -87,11 +87,10 @@ fn a_stored_file_keeps_names_that_yaml_reads_as_other_types() {
 }
 
 #[test]
-fn a_stored_file_has_a_revision_if_its_pipeline_began_in_protocol_12() {
+fn a_stored_file_has_a_revision_unless_its_pipeline_began_without_one() {
     let spec = spec("{format: debezium}", "[{match: '*'}]").unwrap();
-    let unrevised = spec.definition(None, 11).unwrap();
-    let revised = spec.definition(None, 12).unwrap();
-    assert_eq!(unrevised, spec.json);
+    let unrevised = spec.json.clone();
+    let revised = spec.definition(None).unwrap();
     assert!(revised.contains(r#""revision":1"#));
 
     let copied = PipelineSpec::from_yaml(&revised).unwrap();
@@ -100,11 +99,8 @@ fn a_stored_file_has_a_revision_if_its_pipeline_began_in_protocol_12() {
         ..Default::default()
     };
     assert_eq!(
-        copied.definition(Some(&record(&unrevised)), 12).unwrap(),
+        copied.definition(Some(&record(&unrevised))).unwrap(),
         unrevised
     );
-    assert_eq!(
-        spec.definition(Some(&record(&revised)), 12).unwrap(),
-        revised
-    );
+    assert_eq!(spec.definition(Some(&record(&revised))).unwrap(), revised);
 }

@@ -1,7 +1,7 @@
 //! The messages of joining: `tidegate.internal.v1.GroupService`.
 
 use tidegate_change::{Code, Error, Result};
-use tidegate_cluster::format::{Feature, Protocols, Release};
+use tidegate_cluster::format::{Protocols, Release};
 use tidegate_cluster::grpc_methods;
 use tidegate_cluster::metadata::{ClusterId, NodeId};
 use tidegate_engine::Lake;
@@ -62,7 +62,6 @@ impl GroupEndpoint {
             program_version: Release::own().version,
             sees_probe,
             is_compute: self.is_compute,
-            is_unfounded: member.with_state(|state| state.cluster.is_none()),
             is_lake_confirmed: self.lake.is_confirmed(),
             node_id: member.node().0,
             cluster_id: cluster.unwrap_or_default(),
@@ -112,9 +111,6 @@ fn candidate_of(request: JoinRequest, active: u32) -> Result<Candidate> {
         max: request.protocol,
     };
     Protocols::from_active(active).check_peer(&request.endpoint, theirs)?;
-    if request.is_compute {
-        Feature::COMPUTE_NODES.require(active)?;
-    }
     Ok(Candidate {
         node: NodeId(request.node_id),
         cluster,
@@ -136,7 +132,6 @@ pub(super) async fn identify(channel: Channel) -> Result<(Answer, Option<String>
     let answer = Answer {
         node: NodeId(answer.node_id),
         cluster,
-        protocol: (!answer.is_unfounded).then_some(answer.protocol_min),
         is_compute: answer.is_compute,
     };
     Ok((answer, leader))

@@ -1,6 +1,5 @@
 //! What a node does next to belong to its cluster: decided from who it is and what its peers answer.
 
-use tidegate_cluster::format::Feature;
 use tidegate_cluster::metadata::{ClusterId, NodeId};
 
 /// Who the node is.
@@ -23,8 +22,6 @@ pub(super) struct Own {
 pub(super) struct Answer {
     pub(super) node: NodeId,
     pub(super) cluster: Option<ClusterId>,
-    /// The active protocol, unless its cluster is still being founded.
-    pub(super) protocol: Option<u32>,
     pub(super) is_compute: bool,
 }
 
@@ -55,16 +52,7 @@ pub(super) fn next(own: &Own, peers: &[Peer]) -> Step {
     if let Some(why) = contradiction(own, peers) {
         return Step::Refuse(why);
     }
-    // An older leader would ignore that a node is a compute node, and give it a vote.
-    let admits = |answer: Answer| {
-        !own.is_compute
-            || answer
-                .protocol
-                .is_some_and(|active| Feature::COMPUTE_NODES.is_in(active))
-    };
-    let members = peers
-        .iter()
-        .filter(|peer| cluster_of(peer).is_some() && peer.answer.is_some_and(admits));
+    let members = peers.iter().filter(|peer| cluster_of(peer).is_some());
     let members: Vec<String> = members.map(|peer| peer.endpoint.clone()).collect();
     if own.is_about_to_found {
         return Step::Found;
@@ -144,7 +132,6 @@ mod tests {
             answer: answer.map(|(node, cluster)| Answer {
                 node: NodeId(node),
                 cluster: cluster.map(ClusterId),
-                protocol: Some(tidegate_cluster::format::PROTOCOL),
                 is_compute: false,
             }),
         }
@@ -179,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn a_compute_node_neither_founds_nor_joins_an_older_cluster() {
+    fn a_compute_node_joins_a_cluster_but_never_founds_one() {
         let compute = Own {
             is_compute: true,
             ..own(None)
@@ -188,10 +175,8 @@ mod tests {
             next(&compute, &[peer("http://b:1", Some((2, None)))]),
             Step::Wait
         );
-        let mut peers = [peer("http://b:1", Some((2, Some(7))))];
+        let peers = [peer("http://b:1", Some((2, Some(7))))];
         assert_eq!(next(&compute, &peers), ask(&["http://b:1"]));
-        peers[0].answer.as_mut().unwrap().protocol = Some(11);
-        assert_eq!(next(&compute, &peers), Step::Wait);
     }
 
     #[test]

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use tidegate_change::{Code, Error};
-use tidegate_cluster::format::Feature;
 use tidegate_cluster::metadata::{Job, JobOutcome};
 use tidegate_engine::access::Caller;
 use tidegate_engine::batches::{BatchRecord, BatchStatus};
@@ -38,9 +37,7 @@ pub(crate) fn conclude_with_batch(caller: &Caller, serving: &Serving, record: &A
             BatchStatus::Failed(error, failed_ms) => {
                 detached.conclude(Some(&error));
                 let (jobs, table) = (&tables.coordinator.jobs, record.table_id.clone());
-                if Feature::STATEMENT_JOBS.is_in(tables.member().protocol())
-                    && let Err(error) = jobs.note_failed_upload(table, &error, failed_ms).await
-                {
+                if let Err(error) = jobs.note_failed_upload(table, &error, failed_ms).await {
                     tracing::warn!(table = record.table, %error, "failed to record the failure of a batch");
                 }
             }

@@ -9,7 +9,6 @@ use std::sync::Arc;
 use tidegate_apply::work::{SourceFile, SourceInput};
 use tidegate_change::spec::Dialect;
 use tidegate_change::{BatchId, BatchResult, Code, Digest, Error, Result};
-use tidegate_cluster::format::Feature;
 use tidegate_cluster::metadata::{
     BatchKey, Job, JobOutcome, JobRequest, JobType, OffsetRange, Passable, ProducerSequence,
     TableId, WORK_BYTES_MAX,
@@ -209,7 +208,6 @@ pub(crate) async fn accept(
         }
     };
     check_options(&options_of(&asked), &offsets_of(&asked))?;
-    asked.new_files &= Feature::NEW_FILES.is_in(embedded.member().protocol());
     if asked.dry_run {
         return run_directly(serving, &asked, listed).await;
     }
@@ -230,7 +228,7 @@ pub(crate) async fn accept(
         .snapshot
         .iter()
         .any(|snapshot| snapshot.scope.is_some());
-    if has_scope && Feature::SPARK_CONDITIONS.is_in(embedded.member().protocol()) {
+    if has_scope {
         work.push_str(stored::SPARK_SCOPE);
     }
     let is_uploading = named_id

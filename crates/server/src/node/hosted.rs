@@ -106,7 +106,6 @@ impl HostedNode {
     pub async fn failed(&mut self) -> Error {
         match self.node.failed().await {
             NodeEnd::Failed(error) | NodeEnd::Refused(error) => error,
-            NodeEnd::Outdated => Error::internal("a hosted node has no roles to change"),
         }
     }
 

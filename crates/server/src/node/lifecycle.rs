@@ -7,11 +7,11 @@ use std::time::Duration;
 use futures::StreamExt;
 use futures::future::{BoxFuture, Either};
 use futures::stream::BoxStream;
-use tidegate_change::{Error, Random, Result};
+use tidegate_change::{Error, Result};
 use tidegate_cluster::metadata::replicated::DirectoryLock;
 use tidegate_cluster::placement::PlacementKeeper;
 use tidegate_engine::OpenOptions;
-use tidegate_engine::runtime::{pause, within};
+use tidegate_engine::runtime::within;
 use tidegate_engine::stores::RemoteStores;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::oneshot;
@@ -23,9 +23,8 @@ use super::startup::{Assembly, Startup};
 use crate::access::Gate;
 use crate::config::{Config, NodeRole};
 use crate::extension::{Extensions, Install, NodeHandle};
-use crate::group::compute::{is_admitted, known_admission};
-use crate::group::work::{NodeWork, retire_worker_id, start_keeping, worker_id};
-use crate::group::{Channels, Steward, StewardParts};
+use crate::group::work::{NodeWork, retire_worker_id, start_keeping};
+use crate::group::{Steward, StewardParts};
 use crate::health::Health;
 use crate::http::{self, Site};
 use crate::serving::Serving;
@@ -37,8 +36,6 @@ use crate::transport::tls::{NodeTls, Protocol};
 const LAST_CALL: Duration = Duration::from_millis(700);
 /// How long another node may take to lead instead of one that stops.
 const HAND_OVER: Duration = Duration::from_millis(1_500);
-/// After `cluster upgrade`, the workers become compute nodes within this time, so that they do not all drain at once.
-const RESTART_SPREAD_MS: u64 = 5_000;
 
 /// A process of the cluster: its services on one port. Dropping it stops it without a drain.
 #[derive(Debug)]
@@ -58,8 +55,6 @@ pub struct Node {
     work: Option<Working>,
     /// The tasks of extensions, which end by themselves when the node stops.
     extension_tasks: Tasks,
-    /// Ends when a compute node must start again, as a plain worker or no longer as one.
-    role_change: Option<JoinHandle<()>>,
     /// The directory of a node without the log; one with it holds its own.
     _lock: Option<DirectoryLock>,
 }
@@ -115,8 +110,6 @@ pub enum NodeEnd {
     Failed(Error),
     /// It has no place in its cluster: it was removed, or belongs to another one.
     Refused(Error),
-    /// The cluster's protocol lets a compute node run in another way than it does. It must be stopped, and started again.
-    Outdated,
 }
 
 impl Drop for Node {
@@ -127,9 +120,6 @@ impl Drop for Node {
         self.server.abort();
         if let Some(steward) = &self.steward {
             steward.abort();
-        }
-        if let Some(role_change) = &self.role_change {
-            role_change.abort();
         }
     }
 }
@@ -157,7 +147,7 @@ impl Node {
     /// # Errors
     /// As [`Self::start`], or the error of an extension.
     pub fn start_with(
-        mut config: Config,
+        config: Config,
         options: OpenOptions,
         installers: &[Install],
     ) -> BoxFuture<'_, Result<Self>> {
@@ -165,7 +155,6 @@ impl Node {
             config.validate()?;
             let mut tasks = Tasks::default();
             let tls = NodeTls::start(&config.tls, &options.clock, &mut tasks)?;
-            let role_change = settle_roles(&mut config, &tls, options.random.as_ref()).await?;
 
             let memory = config.memory_settings().plan();
             tidegate_change::cache_budget::set(memory.caches);
@@ -210,7 +199,6 @@ impl Node {
             let incoming = connections(listener, limits, tls.clone(), Protocol::Grpc);
             let mut node = Self::launch(startup, parts, gate, &tls, tasks, incoming)?;
             node.address = address;
-            node.role_change = role_change.map(tokio::spawn);
             Ok(node)
         })
     }
@@ -260,7 +248,6 @@ impl Node {
             stop_listening: Some(stop_listening),
             server,
             extension_tasks,
-            role_change: None,
             _lock: parts.lock,
         })
     }
@@ -304,14 +291,7 @@ impl Node {
                 None => std::future::pending().await,
             }
         };
-        let role_change = async {
-            match &mut self.role_change {
-                Some(role_change) => role_change.await,
-                None => std::future::pending().await,
-            }
-        };
         tokio::select! {
-            _ = role_change => NodeEnd::Outdated,
             error = log => NodeEnd::Failed(error),
             end = work => end,
             error = self.tasks.failed() => NodeEnd::Failed(error),
@@ -384,39 +364,6 @@ impl Node {
         }
         ended
     }
-}
-
-/// Makes a compute node a plain worker while its cluster has no compute nodes. Returns a future that ends when that choice
-/// turns out to be outdated or, because no peer could tell, wrong.
-async fn settle_roles(
-    config: &mut Config,
-    tls: &NodeTls,
-    random: &dyn Random,
-) -> Result<Option<BoxFuture<'static, ()>>> {
-    if !config.is_compute() {
-        return Ok(None);
-    }
-    let channels = Channels::new(tls.clone());
-    let peers = config.cluster.peers.clone();
-    let answer = is_admitted(&channels, &peers).await;
-    let is_plain = answer.map_or_else(
-        || worker_id(&config.data).map(|id| id.is_some()),
-        |is_admitted| Ok(!is_admitted),
-    )?;
-    if is_plain {
-        tracing::info!(target: "tidegate::node", "running as a plain worker until the cluster's protocol has compute nodes");
-        config.roles = vec![NodeRole::Worker];
-    }
-
-    let delay = Duration::from_millis(random.next_u64() % RESTART_SPREAD_MS);
-    Ok(Some(Box::pin(async move {
-        if is_plain {
-            while !known_admission(&channels, &peers).await {}
-            pause(delay).await;
-        } else if answer.is_some() || known_admission(&channels, &peers).await {
-            std::future::pending::<()>().await;
-        }
-    })))
 }
 
 /// Takes connections until it is told to stop.

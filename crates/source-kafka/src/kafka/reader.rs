@@ -10,7 +10,6 @@ use rdkafka::error::RDKafkaErrorCode;
 use rdkafka::{Offset, TopicPartitionList};
 use tidegate_change::spec::SourceFormat;
 use tidegate_change::{Code, Error, Result};
-use tidegate_cluster::format::Feature;
 use tidegate_engine::memory::ReadBuffer;
 use tidegate_stream::host::{Host, blocking};
 use tidegate_stream::run::Failure;
@@ -181,15 +180,11 @@ impl KafkaReader {
         kafka: &KafkaSpec,
     ) -> Result<Self> {
         let (prefetch_bytes, prefetch) = host.prefetch();
-        let has_json_types = Feature::SAFE_DEFAULTS.is_in(host.sink.local_state().protocol);
         Ok(Self {
             client: settings.prefetching(prefetch_bytes).connect()?,
             _prefetch: prefetch,
             host: host.clone(),
-            encoder: Encoder::new(
-                spec.format,
-                Schemas::new(kafka)?.with_json_types(has_json_types),
-            ),
+            encoder: Encoder::new(spec.format, Schemas::new(kafka)?),
             max_events: spec.trigger.max_events.get(),
             format: spec.format,
             is_paced: spec.trigger.is_paced(),

@@ -55,14 +55,13 @@ enum Schema {
 }
 
 impl Schema {
-    fn parse(definition: Definition, has_json_types: bool) -> Self {
+    fn parse(definition: Definition) -> Self {
         let parsed = match definition.format.as_str() {
             "AVRO" => {
                 let texts = Vec::from_iter(definition.references.into_iter().map(|(_, text)| text));
                 AvroSchema::parse(&definition.text, &texts).map(Self::Avro)
             }
-            "JSON" if has_json_types => Ok(Self::Json(json_schema::line_prefix(&definition.text))),
-            "JSON" => Ok(Self::Json(None)),
+            "JSON" => Ok(Self::Json(json_schema::line_prefix(&definition.text))),
             "PROTOBUF" => ProtobufSchema::parse(&definition.text, &definition.references)
                 .map(|schema| Self::Protobuf(Box::new(schema))),
             other => Ok(Self::Unusable(format!(
@@ -99,8 +98,6 @@ pub(crate) struct Schemas {
     server: Option<Server>,
     /// By topic, and then by part and id.
     known: BTreeMap<String, BTreeMap<(&'static str, SchemaId), Schema>>,
-    /// Whether the types of a JSON Schema apply. A node of an earlier protocol would infer other column types.
-    has_json_types: bool,
 }
 
 impl Schemas {
@@ -114,13 +111,7 @@ impl Schemas {
         Ok(Self {
             server: server.map_err(|e| e.context("schema_registry"))?,
             known: BTreeMap::new(),
-            has_json_types: false,
         })
-    }
-
-    pub(crate) fn with_json_types(mut self, has_json_types: bool) -> Self {
-        self.has_json_types = has_json_types;
-        self
     }
 
     /// Checks that the registry answers, and accepts the credentials.
@@ -221,7 +212,7 @@ impl Schemas {
             }
             definition => definition?,
         };
-        Ok(Schema::parse(definition, self.has_json_types))
+        Ok(Schema::parse(definition))
     }
 }
 

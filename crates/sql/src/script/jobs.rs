@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use futures::{FutureExt, StreamExt, stream};
 use tidegate_change::{Code, Digest, Error, Result};
-use tidegate_cluster::format::Feature;
 use tidegate_cluster::metadata::{
     Job, JobFailure, JobOutcome, JobRequest, JobType, State, TableId,
 };
@@ -71,16 +70,13 @@ pub(super) async fn start(
     }
 
     let mut recorder = JobRecorder::new(context, step).await?;
-    let protocol = recorder.tables.member().protocol();
     // A caller who may not change the table must not displace the records of others. Its statement fails by itself.
     let may_write = context
         .caller
         .allows(Permission::Maintain(&recorder.request.table_name));
     let Some(id) = retry_id.filter(|_| may_write) else {
-        let is_recorded = Feature::STATEMENT_JOBS.is_in(protocol);
-        return Ok(JobStart::Run(is_recorded.then(|| recorder.spawn(None))));
+        return Ok(JobStart::Run(Some(recorder.spawn(None))));
     };
-    Feature::STATEMENT_JOBS.require(protocol)?;
     if id.is_empty() || id.len() > RETRY_ID_BYTES_MAX {
         let message = format!(
             "retry id: expected 1 to {RETRY_ID_BYTES_MAX} bytes, found {}",

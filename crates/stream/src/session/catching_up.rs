@@ -6,7 +6,6 @@
 use std::time::Duration;
 
 use tidegate_change::{Code, Error, Result};
-use tidegate_cluster::format::Feature;
 use tidegate_cluster::metadata::{CommitRequests, PipelineChange};
 
 use super::Session;
@@ -53,9 +52,6 @@ impl Host {
     pub async fn await_flow(&self, flow: &str) -> Result<()> {
         let deadline = self.elapsed() + WAIT_MAX;
         let mut state = self.sink.state().await?;
-        if !Feature::CAUGHT_UP_FLOWS.is_in(state.protocol) {
-            return Ok(());
-        }
 
         // The numbers start again with each run, which has its own epoch.
         let mut asked = None;

@@ -8,7 +8,6 @@ use tidegate_apply::{SourceFile, SourceInput};
 use tidegate_decode::FileFormat;
 
 use tidegate_change::{AcceptedCauses, Result, Warning, WarningCode, spelling};
-use tidegate_cluster::format::Feature;
 use tidegate_cluster::metadata::TableStatus;
 use tidegate_delta::Domain;
 
@@ -37,16 +36,8 @@ impl Session {
         self.store(checkpoint).await
     }
 
-    /// Whether the cluster's protocol has the rules that keep events and files from giving wrong rows.
-    pub fn has_safe_defaults(&self) -> bool {
-        Feature::SAFE_DEFAULTS.is_in(self.host.sink.local_state().protocol)
-    }
-
     /// Fails with `TABLE_WOULD_DIFFER` if the warning stops the table. It stores nothing.
     pub async fn check_stop(&self, table: &str, warning: &Warning) -> Result<()> {
-        if !self.has_safe_defaults() {
-            return Ok(());
-        }
         let mut accepted = AcceptedCauses::default();
         if self.stored(table).is_some() {
             let (snapshot, _) = self.host.sink.latest(table).await?;

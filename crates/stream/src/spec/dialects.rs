@@ -7,7 +7,6 @@
 use serde_json::{Value, json};
 use tidegate_change::spec::Dialect;
 use tidegate_change::{Code, Error, Result};
-use tidegate_cluster::format::Feature;
 use tidegate_cluster::metadata::PipelineRecord;
 use tidegate_engine::TableEngine;
 use tidegate_engine::reader::resolved_spec;
@@ -23,7 +22,7 @@ fn parse(json: &str) -> Result<Value> {
 }
 
 /// Whether the new tables of a pipeline get Spark's dialect.
-fn defaults_to_spark(record: Option<&PipelineRecord>, protocol: u32) -> Result<bool> {
+fn defaults_to_spark(record: Option<&PipelineRecord>) -> Result<bool> {
     Ok(match record {
         Some(PipelineRecord {
             definition: Some(file),
@@ -32,18 +31,18 @@ fn defaults_to_spark(record: Option<&PipelineRecord>, protocol: u32) -> Result<b
         Some(record) if !record.checkpoint.is_empty() => {
             parse(&record.checkpoint)?["defaults_to_spark"] == true
         }
-        _ => Feature::SPARK_CONDITIONS.is_in(protocol),
+        _ => true,
     })
 }
 
 impl StreamSpec {
-    /// The file as a cluster with this protocol stores it, given the `earlier` record of the pipeline.
+    /// The file as the cluster stores it, given the `earlier` record of the pipeline.
     ///
     /// # Errors
     /// `CORRUPT` if the earlier file is not JSON.
-    pub fn definition(&self, earlier: Option<&PipelineRecord>, protocol: u32) -> Result<String> {
+    pub fn definition(&self, earlier: Option<&PipelineRecord>) -> Result<String> {
         let mut file = parse(&self.json)?;
-        if defaults_to_spark(earlier, protocol)? {
+        if defaults_to_spark(earlier)? {
             file[REVISION] = json!(1);
         } else if let Some(fields) = file.as_object_mut() {
             fields.remove(REVISION);
@@ -58,7 +57,7 @@ impl StreamSpec {
     pub async fn with_stored_dialects(mut self, tables: &TableEngine) -> Result<Self> {
         let state = tables.cluster().state().await?;
         let record = state.pipelines.get(self.name());
-        self.defaults_to_spark = defaults_to_spark(record.map(|record| &**record), state.protocol)?;
+        self.defaults_to_spark = defaults_to_spark(record.map(|record| &**record))?;
         if !self.defaults_to_spark {
             self.default_dialect = Dialect::Legacy;
         }

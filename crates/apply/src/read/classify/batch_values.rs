@@ -48,8 +48,7 @@ impl Classifier {
         }
         self.batch.input_order = read.input_order;
         self.batch.is_seed = read.is_seed;
-        self.batch.checks_deletes = read.has_safe_defaults
-            && !read.is_seed
+        self.batch.checks_deletes = !read.is_seed
             && read.snapshot.is_none()
             && self.spec.follows_changes()
             && self.spec.sequence_by.is_some();

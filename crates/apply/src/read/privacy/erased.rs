@@ -114,8 +114,7 @@ impl ErasedKeys {
                 .collect::<Result<_>>()?,
             ledger: Arc::clone(ledger),
             written_ms: spec.written_ms.clone(),
-            is_feed: spec.has_safe_defaults
-                && spec.resolved.spec.source.format == SourceFormat::Delta,
+            is_feed: spec.resolved.spec.source.format == SourceFormat::Delta,
             is_snapshot: spec.snapshot.is_some(),
             is_ordered: mode == TableMode::Snapshot
                 || (mode != TableMode::Append && layout.sequence_by != SequenceSource::None),

@@ -19,7 +19,6 @@ use self::read_versions::ReadVersions;
 use self::right::Right;
 use self::snapshots::SnapshotCache;
 use super::{CoordinatorOptions, CoordinatorParts};
-use crate::format::Feature;
 use crate::metadata::consensus::{Applied, Consensus};
 use crate::metadata::{Entry, NodeId, Outcome, Refusal, State, TableId, TableState};
 use crate::workers::{Stores, Workers};
@@ -45,12 +44,6 @@ impl ClusterAccess {
     #[must_use]
     pub fn sends_to_workers(&self, bytes: u64) -> bool {
         self.workers.takes_batch(bytes)
-    }
-
-    /// Whether every node has [`Feature::PROTECTED_READERS`].
-    #[must_use]
-    pub fn protects_readers(&self) -> bool {
-        Feature::PROTECTED_READERS.is_in(self.known_state().protocol)
     }
 
     pub(super) fn new(parts: CoordinatorParts, options: CoordinatorOptions) -> Self {

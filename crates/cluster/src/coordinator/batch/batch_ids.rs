@@ -5,7 +5,7 @@
 //! the commit, so collisions and expired entries are harmless. Ids that no run covers, because an older
 //! release wrote them or a run is damaged, are read from the log and archived by the next batch.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
@@ -144,19 +144,6 @@ impl BatchIdArchive {
             }
         }
         Ok(None)
-    }
-
-    /// Whether the archive has the id of a batch of files, even one that an emptying has forgotten.
-    pub(super) async fn has_batch_of_files(&self, open: &OpenTry<'_>) -> Result<bool> {
-        let archive = self.archive(open.id, open.table, open.log).await?;
-        let versions: BTreeSet<_> = archive.parts().flatten().map(version_of).collect();
-        for version in versions.into_iter().rev() {
-            let batches = committed_in(open.log.clone(), version).await?;
-            if !batches.iter().all(CommittedBatch::is_statement) {
-                return Ok(true);
-            }
-        }
-        Ok(false)
     }
 
     /// Writes a run if the attempt's commit would otherwise forget an id, and returns the action that adds it.

@@ -24,7 +24,6 @@ use super::replay::{CommittedBatch, STATEMENT_PREFIX, committed_in};
 use crate::coordinator::Coordinator;
 use crate::coordinator::commit::attempt::OpenTry;
 use crate::coordinator::log::{emptied, marks, resolved_spec};
-use crate::format::Feature;
 use crate::metadata::{BatchMark, PIPELINE_PREFIX, State, TableState, Watermark};
 
 /// These domains describe the events that a table has applied.
@@ -69,15 +68,8 @@ impl Coordinator {
         table.watermark = Watermark::default();
         table.marks = kept_marks(open, emptied::version_of(&head)?).await?;
         table.batches_count = open.table.first_mark_number() + table.marks.len() as u64;
-        let forgets_marks = table.marks.len() < open.table.marks.len();
-        if forgets_marks {
+        if table.marks.len() < open.table.marks.len() {
             actions.extend(marks::renumber_actions(&table)?);
-        }
-        if let Err(error) = Feature::FORGOTTEN_BATCH_IDS.require(state.protocol)
-            && table.first_mark_number() > 0
-            && (forgets_marks || self.batch_ids.has_batch_of_files(open).await?)
-        {
-            return Err(error.context(format!("table {}", table.name)));
         }
 
         let mut snapshot = base.snapshot.advance(head.version.next(), &actions)?;

@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use serde_json::Value;
-use tidegate_apply::{BatchPhase, BatchProgress, BatchRole, CacheFit, Manifest, TableRanges, Work};
+use tidegate_apply::{
+    BatchPhase, BatchProgress, BatchRole, CacheFit, Manifest, Reshape, TableRanges, Work,
+};
 use tidegate_change::mutants::{Mutant, is_on};
 use tidegate_change::outcome::CommitOverhead;
 use tidegate_change::{BatchResult, Code, Error, ExpectationCounts, Result, Warning};
@@ -22,7 +24,6 @@ use crate::coordinator::log::resolved_spec;
 use crate::coordinator::notes::warnings;
 use crate::coordinator::passing::Clearance;
 use crate::coordinator::writers::writer::Writer;
-use crate::format::Feature;
 use crate::metadata::{
     CommitKind, LogProgress, OffsetRange, Outcome, PreparePart, Refusal, Standing, TableState,
     Watermark,
@@ -197,7 +198,8 @@ impl Coordinator {
             return Ok(Executed::Ended(Try::Lost));
         }
         let definitions = &self.definitions;
-        let rewrite = definitions.rewrite_before_vectors(&table.name, &base.snapshot, &manifest)?;
+        let resolved = || resolved_spec(&table.name, &base.snapshot);
+        let rewrite = Reshape::before_vectors(&base.snapshot, resolved, &manifest.actions)?;
         if let Some(rewrite) = rewrite.filter(|_| !batch.request.dry_run) {
             if passing_key.is_some() {
                 return Ok(Executed::Ended(Try::NeedsTable));
@@ -383,7 +385,6 @@ impl Coordinator {
         Ok(Work {
             role: BatchRole::Ordinary,
             input_order: request.input_order,
-            has_safe_defaults: Feature::SAFE_DEFAULTS.is_in(self.cluster.known_state().protocol),
             ancestors: self.cluster.snapshots.ancestors(open.id, &snapshot),
             source_snapshot: request.snapshot.clone(),
             root: open.log.root().clone(),

@@ -172,7 +172,6 @@ impl Compactor {
             let bounds = CompactionBounds {
                 workers: target.workers.max(1),
                 keys_per_range: Some(target.keys_per_range),
-                protects_readers: self.cluster.protects_readers(),
                 keeps_boundaries: self.has_passed_job(&id),
                 ..bounds
             };

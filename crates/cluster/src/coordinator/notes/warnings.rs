@@ -44,11 +44,10 @@ pub(crate) fn follow_spec(
     actions: &mut Vec<Action>,
     previous: Option<(&TableSnapshot, &TableSpec)>,
     spec: &TableSpec,
-    protects_readers: bool,
     time_ms: i64,
 ) -> Result<()> {
-    let mut ended = previous.and_then(|(_, spec)| shared_location_warning(spec, protects_readers));
-    let mut raised = shared_location_warning(spec, protects_readers);
+    let mut ended = previous.and_then(|(_, spec)| shared_location_warning(spec));
+    let mut raised = shared_location_warning(spec);
     if ended == raised {
         (ended, raised) = (None, None);
     }

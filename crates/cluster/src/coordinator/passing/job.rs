@@ -57,8 +57,7 @@ impl PassableJob {
             return None;
         }
         let spec = &work.resolved.spec;
-        let counts_ties =
-            work.has_safe_defaults && spec.sequence_by.is_some() && !spec.ties().is_by_value();
+        let counts_ties = spec.sequence_by.is_some() && !spec.ties().is_by_value();
         if counts_ties {
             work.input_order = InputOrder::Overtaken;
         }
@@ -226,9 +225,8 @@ impl Coordinator {
         {
             return Ok(None);
         }
-        let definitions = &self.definitions;
-        let rewrite = definitions.rewrite_before_vectors(&open.table.name, &base, &manifest)?;
-        if rewrite.is_some() {
+        let resolved = || resolved_spec(&open.table.name, &base);
+        if Reshape::before_vectors(&base, resolved, &manifest.actions)?.is_some() {
             return Ok(None);
         }
         if let Some(reordering) = reordering {

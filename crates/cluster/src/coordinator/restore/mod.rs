@@ -125,8 +125,7 @@ impl Reconciler {
         let stored = resolved_spec(name, &current).ok().map(|own| own.spec);
         if let Some(stored) = &stored {
             let previous = Some((&*current, stored));
-            let protects_readers = self.cluster.protects_readers();
-            warnings::follow_spec(&mut actions, previous, &spec, protects_readers, now_ms)?;
+            warnings::follow_spec(&mut actions, previous, &spec, now_ms)?;
         }
         let count =
             |is: fn(&Action) -> bool| actions.iter().filter(|action| is(action)).count() as u64;

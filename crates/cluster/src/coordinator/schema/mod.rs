@@ -195,8 +195,7 @@ impl TableDefinitions {
             self.cluster.clock.now_ms(),
         );
         let mut actions = TableDefinition::create(&resolved, &id.0, created_ms)?.actions();
-        let protects_readers = self.cluster.protects_readers();
-        warnings::follow_spec(&mut actions, None, spec, protects_readers, created_ms)?;
+        warnings::follow_spec(&mut actions, None, spec, created_ms)?;
         let entry = CreateTable {
             table: id.clone(),
             name: spec.name.clone(),
@@ -294,11 +293,7 @@ impl TableDefinitions {
         }
         spec.validate()?;
         let resolved = alter::alter(&stored, spec)?;
-        let protects_readers = self.cluster.protects_readers();
-        let reshape = match protects_readers {
-            true => Reshape::with_wider_types(&snapshot, &stored, &resolved)?,
-            false => Reshape::between(&snapshot, &stored, &resolved)?,
-        };
+        let reshape = Reshape::with_wider_types(&snapshot, &stored, &resolved)?;
         if let Some(reshape) = reshape {
             let (head, warnings) = ((id, &*table, &*snapshot), &mut Vec::new());
             return Box::pin(self.commit_reshape(head, &reshape, warnings)).await;
@@ -310,7 +305,6 @@ impl TableDefinitions {
             &mut actions,
             previous,
             &resolved.spec,
-            protects_readers,
             self.cluster.clock.now_ms(),
         )?;
         if actions.is_empty() {

@@ -57,20 +57,6 @@ impl TableDefinitions {
         Ok(true)
     }
 
-    /// The rewrite that a batch needs first, because it deletes rows of a file with a column index.
-    pub(crate) fn rewrite_before_vectors(
-        &self,
-        name: &str,
-        snapshot: &Arc<TableSnapshot>,
-        manifest: &Manifest,
-    ) -> Result<Option<Reshape>> {
-        if !self.cluster.protects_readers() {
-            return Ok(None);
-        }
-        let resolved = || resolved_spec(name, snapshot);
-        Reshape::before_vectors(snapshot, resolved, &manifest.actions)
-    }
-
     /// A job that may rewrite the whole of a version.
     pub(crate) fn rewriting<'a>(
         &self,
@@ -140,7 +126,6 @@ impl TableDefinitions {
                 &mut actions,
                 Some((snapshot, &stored.spec)),
                 &altered.spec,
-                self.cluster.protects_readers(),
                 time_ms,
             )?;
             Ok(actions)

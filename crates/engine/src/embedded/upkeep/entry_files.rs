@@ -117,7 +117,6 @@ impl EntryFiles {
     /// Whether entries stay at the Delta table although the spec leaves their location to the default. Earlier releases
     /// put them there, and an operator who acknowledged the warning may depend on credentials that the catalog vends.
     pub(super) async fn keeps_shared_location(
-        &self,
         root: &TableRoot,
         snapshot: &TableSnapshot,
         spec: &TableSpec,
@@ -126,9 +125,8 @@ impl EntryFiles {
         if spec.iceberg_location.is_some() {
             return Ok(false);
         }
-        Ok(!self.cluster.protects_readers()
-            || (!has_warning(snapshot, WarningCode::SharedIcebergLocation)?
-                && EntryLocation::is_shared(root, entries).await?))
+        Ok(!has_warning(snapshot, WarningCode::SharedIcebergLocation)?
+            && EntryLocation::is_shared(root, entries).await?)
     }
 
     /// Deletes the copies of the metadata files that the table no longer has, and returns their number.
@@ -160,7 +158,7 @@ impl TableEngine {
         let (_, state) = self.cluster().known_table_named(table).await?;
         let root = self.lake().open(&state.location)?;
         // ORDER: an entry that has not moved yet would stay, because the warning would look acknowledged.
-        if shared_location_warning(&spec, self.cluster().protects_readers()).is_some()
+        if shared_location_warning(&spec).is_some()
             || EntryLocation::is_shared(&root, &Entry::wanted(table, &spec)).await?
         {
             return Ok(());

@@ -273,7 +273,7 @@ impl Publications {
     ) -> Result<Option<EntryLocation>> {
         let (files, root) = (&self.entry_files, self.lake.open(&update.location)?);
         let entries = Entry::wanted(table, spec);
-        let is_shared = files.keeps_shared_location(&root, &update.snapshot, spec, &entries);
+        let is_shared = EntryFiles::keeps_shared_location(&root, &update.snapshot, spec, &entries);
         if is_shared.await? {
             return Ok(None);
         }

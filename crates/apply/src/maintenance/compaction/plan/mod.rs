@@ -98,8 +98,6 @@ pub struct CompactionBounds {
     pub batches_before: Option<AttemptId>,
     /// Whether the table has had no recent commit, so that it keeps fewer dead rows.
     pub is_quiet: bool,
-    /// Whether files that other engines misread are rewritten. The coordinator sets it once all nodes tag their files.
-    pub protects_readers: bool,
 }
 
 impl CompactionBounds {
@@ -116,7 +114,6 @@ impl CompactionBounds {
             keys_per_range: None,
             batches_before: None,
             is_quiet: false,
-            protects_readers: false,
         }
     }
 
@@ -246,7 +243,7 @@ pub fn plan(
         plan.states.extend((!crowded.is_empty()).then_some(crowded));
     }
     let is_routine = matches!(scope, CompactionScope::Due | CompactionScope::Asked);
-    if plan.is_empty() && is_routine && bounds.protects_readers {
+    if plan.is_empty() && is_routine {
         plan.groups = misread_groups(snapshot, bounds, taken)?;
         plan.may_merge_runs &= plan.groups.is_empty();
     }

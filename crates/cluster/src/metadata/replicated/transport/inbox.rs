@@ -8,7 +8,7 @@ use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::RaftError;
-use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest, VoteRequest};
+use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest};
 use serde::Serialize;
 use tidegate_change::{Code, Error, Random, Result};
 
@@ -18,7 +18,7 @@ use super::wire::{AppendResponse, VoteMessage};
 use super::{Address, Refused, Request, Response, from_bytes, to_bytes};
 use crate::metadata::replicated::leadership::Leadership;
 use crate::metadata::replicated::store::{Identity, Store};
-use crate::metadata::replicated::types::{Raft, Snapshot, Types};
+use crate::metadata::replicated::types::{Raft, Snapshot};
 use crate::metadata::{ClusterId, Entry, State};
 
 /// Takes messages for a member.
@@ -77,12 +77,12 @@ impl Inbox {
                 }
                 Request::Vote(payload) => {
                     self.refuse_removed(address)?;
-                    let rpc = self.vote_request("a vote", &payload)?;
+                    let rpc = from_bytes::<VoteMessage>("a vote", &payload)?.into_request();
                     reply(self.raft.vote(rpc).await)
                 }
                 Request::PreVote(payload) => {
                     self.refuse_removed(address)?;
-                    let rpc = self.vote_request("a pre-vote", &payload)?;
+                    let rpc = from_bytes::<VoteMessage>("a pre-vote", &payload)?.into_request();
                     reply(self.raft.pre_vote(rpc).await)
                 }
                 Request::TransferLeader(payload) => {
@@ -109,12 +109,6 @@ impl Inbox {
                 }
             }
         })
-    }
-
-    fn vote_request(&self, what: &str, payload: &[u8]) -> Result<VoteRequest<Types>> {
-        let message: VoteMessage = from_bytes(what, payload)?;
-        let current = self.raft.metrics().borrow_watched().vote;
-        Ok(message.into_request(current))
     }
 
     /// Takes a snapshot in; nothing of it counts before all of it has come.

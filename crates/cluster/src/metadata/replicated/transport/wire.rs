@@ -53,10 +53,7 @@ impl AppendResponse {
 pub(super) struct VoteMessage {
     vote: Vote,
     last_log_id: Option<LogId>,
-    /// Whether a leader has handed over to the candidate, so that voters need not wait for the end of its lease.
-    #[serde(default)]
-    leadership_transfer: bool,
-    /// The vote of that leader. Nodes up to release 0.6.0 neither send nor read it.
+    /// The vote of the leader that has handed over to the candidate, so that voters need not wait for the end of its lease.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     leadership_transfer_from: Option<Vote>,
 }
@@ -66,18 +63,15 @@ impl VoteMessage {
         Self {
             vote: request.vote,
             last_log_id: request.last_log_id,
-            leadership_transfer: request.leadership_transfer_from.is_some(),
             leadership_transfer_from: request.leadership_transfer_from,
         }
     }
 
-    /// The request for a voter that follows `current`. A handover that names no leader counts as one from that leader.
-    pub(super) fn into_request(self, current: Vote) -> VoteRequest<Types> {
-        let assumed = self.leadership_transfer.then_some(current);
+    pub(super) fn into_request(self) -> VoteRequest<Types> {
         VoteRequest {
             vote: self.vote,
             last_log_id: self.last_log_id,
-            leadership_transfer_from: self.leadership_transfer_from.or(assumed),
+            leadership_transfer_from: self.leadership_transfer_from,
         }
     }
 }
@@ -129,9 +123,7 @@ mod tests {
         ] {
             assert_unchanged::<AppendResponse>(&response);
         }
-        assert_unchanged::<VoteMessage>(
-            &json!({"vote": vote(4), "last_log_id": log_id(6), "leadership_transfer": false}),
-        );
+        assert_unchanged::<VoteMessage>(&json!({"vote": vote(4), "last_log_id": log_id(6)}));
         assert_unchanged::<VoteResponse<Types>>(
             &json!({"vote": vote(4), "vote_granted": true, "last_log_id": null}),
         );
@@ -157,26 +149,18 @@ mod tests {
     }
 
     #[test]
-    fn a_handover_is_understood_in_both_directions() {
-        let leader: Vote = from_value(vote(3)).unwrap();
-        let received = |is_transfer: bool| {
-            let released =
-                json!({"vote": vote(4), "last_log_id": null, "leadership_transfer": is_transfer});
-            from_value::<VoteMessage>(released)
-                .unwrap()
-                .into_request(leader)
-        };
-        assert_eq!(received(false).leadership_transfer_from, None);
-        assert_eq!(received(true).leadership_transfer_from, Some(leader));
+    fn a_handover_names_its_leader() {
+        let message =
+            json!({"vote": vote(4), "last_log_id": null, "leadership_transfer_from": vote(3)});
+        let request = from_value::<VoteMessage>(message.clone())
+            .unwrap()
+            .into_request();
 
-        let sent = VoteMessage::new(&received(true));
-        assert_eq!(to_value(&sent).unwrap()["leadership_transfer"], true);
-        // A delayed handover must not override the lease of a later leader.
-        let later = from_value(vote(9)).unwrap();
         assert_eq!(
-            sent.into_request(later).leadership_transfer_from,
-            Some(leader)
+            request.leadership_transfer_from,
+            Some(from_value(vote(3)).unwrap())
         );
+        assert_eq!(to_value(VoteMessage::new(&request)).unwrap(), message);
     }
 
     #[test]
