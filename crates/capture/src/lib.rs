@@ -4,11 +4,13 @@
 //! connects it to `stream`, which has those.
 //!
 //! - `connect` parses database URLs and opens sockets, SSH tunnels and TLS sessions.
+//! - `database_error` identifies the errors that a server has sent.
 //! - `mirror` decides when to copy, compare and commit, and when the database may remove its log.
 //! - `rows` turns copied rows and logged changes into files of typed events.
 //! - `spool` keeps a stretch of the log on disk, and `problem` reports missing settings and grants.
 
 mod connect;
+mod database_error;
 mod lsn;
 pub mod mirror;
 mod problem;
@@ -21,6 +23,7 @@ pub use connect::input::Input;
 pub use connect::socket::open_socket;
 pub use connect::tls::{Encrypted, SslMode, start_tls};
 pub use connect::{PROMPT_SILENCE_MAX, Socket, sleep};
+pub use database_error::DatabaseError;
 pub use lsn::Lsn;
 pub use problem::Problem;
 pub use rows::changes::Changes;

@@ -101,7 +101,11 @@ fn text_of(error: &Error) -> String {
     }
     let mut cause = error.source();
     while let Some(source) = cause {
-        text.push_str(&format!("caused by: {}\n", indented(&source.to_string())));
+        // A cause without text only carries data.
+        let message = source.to_string();
+        if !message.is_empty() {
+            text.push_str(&format!("caused by: {}\n", indented(&message)));
+        }
         cause = source.source();
     }
     text

@@ -146,13 +146,16 @@ pub fn error_of(status: &Status) -> Error {
     }
 }
 
-/// The causes of an error, from the outermost to the innermost.
+/// The causes of an error, from the outermost to the innermost. A cause without text only carries data, and is omitted.
 #[must_use]
 pub fn causes_of(error: &Error) -> Vec<String> {
     let mut causes = Vec::new();
     let mut cause = error.source();
     while let Some(source) = cause.filter(|_| causes.len() < CAUSES_MAX) {
-        causes.push(shortened(&source.to_string()));
+        let text = source.to_string();
+        if !text.is_empty() {
+            causes.push(shortened(&text));
+        }
         cause = source.source();
     }
     causes

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use tidegate_capture::{Address, Dialect, Lsn, SpoolLimits, SpooledChanges};
+use tidegate_capture::{Address, DatabaseError, Dialect, Lsn, SpoolLimits, SpooledChanges};
 use tidegate_change::{Code, Error, Result};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
@@ -12,7 +12,7 @@ use super::bookmark::{Bookmark, History, diverged, executed};
 use super::files;
 use super::replica::Replica;
 use super::spool::{Spool, Spooler};
-use crate::wire::{Connection, is_end, malformed};
+use crate::wire::{BINLOG_FAILURE, Connection, is_end, malformed};
 
 const SILENCE_MAX: Duration = Duration::from_secs(120);
 
@@ -72,7 +72,8 @@ impl Stream {
             let ended = receive(&replica, connection, &mut spooler, inbox, publisher).await;
             // In other files of the same name, the offset is seldom that of an event.
             let is_misplaced = |error: &Error| {
-                error.code() == Code::InvalidRecord || error.to_string().contains("(error 1236)")
+                error.code() == Code::InvalidRecord
+                    || DatabaseError::has_number(error, &[BINLOG_FAILURE])
             };
             ended.map_err(
                 |error| match spooler.is_unconfirmed && is_misplaced(&error) {
@@ -134,9 +135,13 @@ async fn skip_partial_event(
     spooler: &mut Spooler,
     error: Error,
 ) -> Result<Connection> {
-    let is_partial = error
-        .to_string()
-        .contains("binlog truncated in the middle of event");
+    let is_partial = matches!(
+        DatabaseError::of(&error),
+        Some(DatabaseError::Mysql {
+            is_partial_event: true,
+            ..
+        })
+    );
     // An unconfirmed offset may not be that of an event, which causes the same error.
     if is_partial
         && !spooler.is_unconfirmed

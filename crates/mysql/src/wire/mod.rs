@@ -15,7 +15,7 @@ use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
-use tidegate_capture::{Address, Dialect, Input, Socket};
+use tidegate_capture::{Address, DatabaseError, Dialect, Input, Socket};
 use tidegate_change::quoting::escape_controls;
 use tidegate_change::{Code, Error, Result};
 use tokio::io::AsyncWriteExt;
@@ -44,6 +44,8 @@ const WITHHELD: &str =
 /// Errors of the general class that quote only the names of hosts, settings, files, views and accounts.
 const OPERATIONAL_ERRORS: [u64; 8] = [1114, 1129, 1193, 1236, 1298, 1356, 1449, 1524];
 const ERROR: u8 = 0xff;
+/// The number of every failure to read the binlog.
+pub(crate) const BINLOG_FAILURE: u64 = 1236;
 
 /// The cells of a result row, as text.
 pub type Row = Vec<Option<String>>;
@@ -99,6 +101,9 @@ fn server_error(body: &[u8]) -> Error {
         _ => Code::Unavailable,
     };
     let text = String::from_utf8_lossy(text);
+    // The server distinguishes its failures to read the binlog only by this text, which it does not translate.
+    let is_partial_event =
+        number == BINLOG_FAILURE && text.contains("binlog truncated in the middle of event");
     let class = rest.strip_prefix(b"#").and_then(|state| state.get(..2));
     let text = match class {
         // Data exceptions, violated constraints and `SIGNAL`.
@@ -113,7 +118,11 @@ fn server_error(body: &[u8]) -> Error {
         }
         _ => text.into_owned(),
     };
-    Error::new(code, format!("MySQL: {text} (error {number})"))
+    let cause = DatabaseError::Mysql {
+        number,
+        is_partial_event,
+    };
+    Error::new(code, format!("MySQL: {text} (error {number})")).with_source(cause)
 }
 
 /// A name, quoted for SQL.

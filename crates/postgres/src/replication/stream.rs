@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use bytes::BufMut;
 use tidegate_capture::{
-    Address, Lsn, PROMPT_SILENCE_MAX, SpoolFile, SpoolLimits, SpooledChanges, SpooledTable, sleep,
+    Address, DatabaseError, Lsn, PROMPT_SILENCE_MAX, SpoolFile, SpoolLimits, SpooledChanges,
+    SpooledTable, sleep,
 };
 use tidegate_change::{Code, Error, Result};
 use tokio::sync::{mpsc, oneshot, watch};
@@ -232,17 +233,11 @@ fn is_ready((end, is_full): (Lsn, bool), until: Option<Lsn>) -> bool {
 /// The server looks up a publication as of each change, so it fails at the same change in every attempt.
 fn decoding_error(body: &[u8]) -> Error {
     let error = server_error(body);
-    match body
-        .split(|byte| *byte == 0)
-        .any(|field| field == b"C42704")
-    {
-        true => Error::new(
-            Code::Expired,
-            "the publication was missing for a time, so changes are missing",
-        )
-        .with_source(error),
-        false => error,
+    if !DatabaseError::has_state(&error, &["42704"]) {
+        return error;
     }
+    let message = "the publication was missing for a time, so changes are missing";
+    Error::new(Code::Expired, message).with_source(error)
 }
 
 fn ended() -> Error {

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 
-use tidegate_capture::{Cell, Stamp, fill_cast};
+use tidegate_capture::{Cell, DatabaseError, Stamp, fill_cast};
 use tidegate_change::{Code, Error, Result};
 
 use super::queries::Queries;
@@ -79,15 +79,7 @@ fn key_of(row: &[Value], positions: &[usize]) -> Option<Vec<String>> {
 
 /// Whether the server failed on the expression or its values, so that a retry cannot help.
 pub(super) fn is_rejection(error: &Error) -> bool {
-    let message = error.to_string();
-    [
-        "(SQLSTATE 22",
-        "(SQLSTATE 3F",
-        "(SQLSTATE 42",
-        "(SQLSTATE 54",
-    ]
-    .iter()
-    .any(|class| message.contains(class))
+    DatabaseError::has_state(error, &["22", "3F", "42", "54"])
 }
 
 /// Evaluates the column at a position for some rows.

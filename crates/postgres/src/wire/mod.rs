@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes};
 use serde::de::DeserializeOwned;
-use tidegate_capture::{Address, Dialect, Input, Socket};
+use tidegate_capture::{Address, DatabaseError, Dialect, Input, Socket};
 use tidegate_change::{Code, Error, Result};
 use tokio::io::AsyncWriteExt;
 
@@ -88,6 +88,8 @@ pub(crate) fn server_error(body: &[u8]) -> Error {
         message = "a query failed on a value; the message may quote it, and is only in the database's log".into();
     }
     let error = Error::new(code, format!("PostgreSQL: {message} (SQLSTATE {state})"));
+    let state = state.into_owned();
+    let error = error.with_source(DatabaseError::Postgres { state });
     match code {
         Code::InvalidValue => error.with_hint(
             "the database has text that cannot be converted to UTF-8, and its log names the table; correct the \

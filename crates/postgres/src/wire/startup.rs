@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use postgres_protocol::message::frontend;
-use tidegate_capture::{Address, Dialect, Encrypted, Host, Login, SslMode, open_socket, start_tls};
+use tidegate_capture::{
+    Address, DatabaseError, Dialect, Encrypted, Host, Login, SslMode, open_socket, start_tls,
+};
 use tidegate_change::{Code, Error, Result};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
@@ -176,7 +178,7 @@ impl Attempt<'_> {
     async fn retry(&self, first: Error, wants_tls: bool) -> Result<(Connection, u32)> {
         let second = self.log_in(wants_tls, &mut None).await;
         second.map_err(|second| {
-            if first.to_string().contains("SQLSTATE 28000") {
+            if DatabaseError::has_state(&first, &["28000"]) {
                 second
             } else {
                 first

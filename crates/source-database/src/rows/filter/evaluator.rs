@@ -6,7 +6,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use arrow::array::BooleanArray;
-use tidegate_capture::{Address, fill_cast};
+use tidegate_capture::{Address, DatabaseError, fill_cast};
 use tidegate_change::{Error, Result};
 use tidegate_stream::spec::StreamSpec;
 use tokio::sync::Mutex;
@@ -18,23 +18,12 @@ use crate::spec::DatabaseSpec;
 const ROWS_PER_QUERY: usize = 1_000;
 /// A query ends after the row that exceeds this, which is far below MySQL's `max_allowed_packet`.
 const BYTES_PER_QUERY: usize = 1 << 20;
-/// How messages end if the statement is at fault: invalid constants, types or collations, and missing privileges.
-const REJECTIONS: [&str; 15] = [
-    "(SQLSTATE 0A",
-    "(SQLSTATE 22",
-    "(SQLSTATE 3F",
-    "(SQLSTATE 42",
-    "(error 1064)",
-    "(error 1210)",
-    "(error 1235)",
-    "(error 1267)",
-    "(error 1270)",
-    "(error 1271)",
-    "(error 1300)",
-    "(error 1525)",
-    "(error 3854)",
-    "(error 3988)",
-    "(error 4078)",
+/// The classes of PostgreSQL's errors for which the statement is at fault: invalid constants, types or collations, and
+/// missing privileges.
+const POSTGRES_REJECTIONS: [&str; 4] = ["0A", "22", "3F", "42"];
+/// The numbers of MySQL's errors for which the statement is at fault.
+const MYSQL_REJECTIONS: [u64; 11] = [
+    1064, 1210, 1235, 1267, 1270, 1271, 1300, 1525, 3854, 3988, 4078,
 ];
 
 /// One connection for all filters of a pipeline. It is opened when the first needs it.
@@ -46,8 +35,8 @@ pub(crate) struct Evaluator {
 
 /// Whether repeating a query cannot help.
 pub(super) fn is_rejection(error: &Error) -> bool {
-    let message = error.to_string();
-    REJECTIONS.iter().any(|code| message.contains(code))
+    DatabaseError::has_state(error, &POSTGRES_REJECTIONS)
+        || DatabaseError::has_number(error, &MYSQL_REJECTIONS)
 }
 
 /// A query for the number of each row, and 1, 0 or NULL as its result. A row has one SQL value for each operand.
