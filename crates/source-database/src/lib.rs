@@ -4,6 +4,7 @@
 //! A module imports only those above it in this list:
 //!
 //! - `spec` is the source's section of the pipeline file, and `progress` its part of the checkpoint.
+//! - `warnings` raises the warnings that do not return after an acknowledgement.
 //! - `privacy` follows source tables and columns through renames, so that hidden ones stay hidden. `mirrors` and
 //!   `polling` each act on that in a folder of the same name.
 //! - `rows` reads, filters, transforms and compares rows.
@@ -22,6 +23,7 @@ mod source;
 mod spec;
 mod target;
 mod verify;
+mod warnings;
 
 pub use databases::divided::read_range;
 pub use source::RECOPY;

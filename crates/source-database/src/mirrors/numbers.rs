@@ -499,7 +499,12 @@ impl MirrorSession {
         let known = known.database();
         let is_settled = known.numbers_digest == digest
             && !known.is_first_copy
-            && (digest.is_some() || known.numeric_strings.is_empty());
+            && (digest.is_some()
+                || known
+                    .raised
+                    .columns(WarningCode::NumericAsString)
+                    .next()
+                    .is_none());
         if is_settled || has_parked || self.stored(table).is_none() || self.awaits_copy(table) {
             return Ok(());
         }
@@ -524,7 +529,13 @@ impl MirrorSession {
                 .into_iter()
                 .map(|lasting| lasting.warning),
         );
-        let reported = self.progress(table).database().numeric_strings.clone();
+        let reported = self
+            .progress(table)
+            .database()
+            .raised
+            .columns(WarningCode::NumericAsString)
+            .map(str::to_owned)
+            .collect();
 
         let mut columns = self.number_columns(table, layout, Some(&stored), &[])?;
         columns.retain(|column| {
@@ -580,7 +591,10 @@ impl MirrorSession {
             .filter(is_kept)
             .map(|column| column.field.clone())
             .collect();
-        self.progress(table).database_mut().numeric_strings = kept;
+        self.progress(table)
+            .database_mut()
+            .raised
+            .set_columns(WarningCode::NumericAsString, &kept);
         if open.iter().any(has_ended) {
             self.host.sink.tables().withdraw(table, has_ended).await?;
         }
@@ -591,7 +605,10 @@ impl MirrorSession {
         }
         columns.retain(|column| !wanted.contains_key(&column.name));
         let fields = columns.into_iter().map(|column| column.field).collect();
-        self.progress(table).database_mut().numeric_strings = fields;
+        self.progress(table)
+            .database_mut()
+            .raised
+            .set_columns(WarningCode::NumericAsString, &fields);
         Ok(())
     }
 

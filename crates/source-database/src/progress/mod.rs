@@ -5,12 +5,14 @@ pub(crate) mod mysql;
 pub(crate) mod polled;
 pub(crate) mod polled_mirror;
 pub(crate) mod postgres;
+mod raised;
 pub(crate) mod verification;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use tidegate_capture::mirror::{CapturePart, MirrorName, member_name};
+use tidegate_change::WarningCode;
 use tidegate_privacy::identity::{Identities, SourceIdentity};
 use tidegate_rpc::v1;
 use tidegate_stream::checkpoint::{
@@ -18,6 +20,7 @@ use tidegate_stream::checkpoint::{
     TableProgress,
 };
 
+pub(crate) use raised::RaisedWarnings;
 pub(crate) use verification::Verification;
 
 use polled::Polled;
@@ -66,24 +69,17 @@ pub(crate) struct DatabaseTableProgress {
     pub(crate) verification: Option<Verification>,
     #[serde(skip_serializing_if = "verification::VerifyState::is_empty")]
     pub(crate) verify: verification::VerifyState,
-    /// The `numeric` columns that the table has been warned about, so that an acknowledgement holds.
-    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
-    pub(crate) numeric_strings: BTreeSet<String>,
+    #[serde(flatten)]
+    pub(crate) raised: RaisedWarnings,
     /// Identifies its numbers and their settings, so that the table is opened only when they change.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) numbers_digest: Option<u64>,
     /// Whether it has numbers, and its first copy is under way. Only that may store them as text unasked.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_first_copy: bool,
-    /// Whether it has been warned that the role lacks a grant for its key, so that an acknowledgement holds.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) has_key_grant_warning: bool,
     /// Whether it was created by a release that mirrors PostgreSQL's generated columns without a setting.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) gets_generated: bool,
-    /// The generated columns with a hidden input that it has been warned about.
-    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
-    pub(crate) exposed: BTreeSet<String>,
     /// Whether it was created by a release in which an acknowledged warning does not let it miss changes.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) halts_at_missed_changes: bool,
@@ -285,7 +281,7 @@ impl Progress for DatabaseProgress {
         let progress = table.database_mut();
         progress.poll = None;
         progress.verification = None;
-        progress.numeric_strings.clear();
+        progress.raised.forget(WarningCode::NumericAsString);
     }
 
     fn mirror_status(&self) -> Option<&dyn MirrorStatus> {

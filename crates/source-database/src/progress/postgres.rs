@@ -7,6 +7,8 @@ use tidegate_capture::mirror::{self, Tracking};
 use tidegate_capture::{Layout, Lsn};
 use tidegate_postgres::{Anchor, Former, NewPartitions, Retention, Shape, Slot, Snapshot};
 
+use super::RaisedWarnings;
+
 pub(crate) type Capture = mirror::Capture<Log, Tracked>;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -17,12 +19,8 @@ pub(crate) struct Log {
     pub(crate) retention: Option<Retention>,
     /// The source tables that were reported because they cannot be mirrored.
     pub(crate) skipped: BTreeSet<u32>,
-    /// Whether unlimited WAL retention has been reported, so that an acknowledgement holds.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) has_wal_warning: bool,
-    /// Whether a missing event trigger has been reported.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) has_trigger_warning: bool,
+    #[serde(flatten)]
+    pub(crate) raised: RaisedWarnings,
 
     /// By topic: a hash of the last notice, so that it is given once.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]

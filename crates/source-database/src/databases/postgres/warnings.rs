@@ -3,28 +3,27 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use tidegate_capture::mirror::Status;
-use tidegate_change::{Result, Warning, WarningCode};
+use tidegate_change::{Result, WarningCode};
 use tidegate_cluster::metadata::{PipelineEvent, PipelineEventKind};
 use tidegate_postgres::{Preflight, Table, TriggerProblem};
 use tidegate_stream::run::Event;
 use tidegate_stream::session::Session;
 use tidegate_stream::spec::Target;
 
-use crate::databases::set_warning;
 use crate::mirrors::MirrorSession;
 use crate::progress::{HasDatabase, HasDatabaseTable};
 use crate::spec::DatabaseSettings;
+use crate::warnings::{WarningScope, end_warning, warn_once};
 
 /// Warns the pipeline while its slot may retain unlimited WAL.
 pub(super) async fn watch_wal_limit(session: &mut Session, preflight: &Preflight) -> Result<()> {
+    let code = WarningCode::UnlimitedWal;
+    let scope = WarningScope::PostgresLog;
     let is_waived = session.spec.allows_unlimited_wal();
-    let warning = preflight.wal_warning().filter(|_| !is_waived);
-    let log = &mut session.checkpoint.database_mut().postgres.log;
-    let was_warned = std::mem::replace(&mut log.has_wal_warning, warning.is_some());
-    if was_warned && warning.is_some() {
-        return Ok(());
+    match preflight.wal_warning().filter(|_| !is_waived) {
+        Some(warning) => warn_once(session, scope, code, None, warning.message).await,
+        None => end_warning(session, scope, code).await,
     }
-    set_warning(session, WarningCode::UnlimitedWal, warning).await
 }
 
 /// Warns the pipeline while its publication lacks an event trigger. The SQL is too long for a warning.
@@ -33,12 +32,11 @@ pub(super) async fn watch_triggers(
     problem: Option<TriggerProblem>,
 ) -> Result<()> {
     let code = WarningCode::MissingEventTrigger;
-    let log = &mut session.checkpoint.database_mut().postgres.log;
-    let was_warned = std::mem::replace(&mut log.has_trigger_warning, problem.is_some());
+    let scope = WarningScope::PostgresLog;
     let Some(TriggerProblem { message, sql }) = problem else {
-        return set_warning(session, code, None).await;
+        return end_warning(session, scope, code).await;
     };
-    if was_warned {
+    if scope.raised(session).contains(code, None) {
         return Ok(());
     }
     let hint = format!("run as an administrator:\n{sql}");
@@ -50,7 +48,7 @@ pub(super) async fn watch_triggers(
     });
     let name = session.spec.name();
     let message = format!("{message}; run the SQL in `tidegate pipeline events {name} -o json`");
-    set_warning(session, code, Some(Warning::new(code, message))).await
+    warn_once(session, scope, code, None, message).await
 }
 
 /// Withdraws the warning about new partitions from the targets whose source has just been split between the publications.
@@ -88,7 +86,11 @@ pub(crate) async fn watch_key_grants(
     for (table, progress) in &session.checkpoint.tables {
         let sources = progress.sources.iter();
         if let Some(grant) = sources.filter_map(|source| grants.get(source)).max()
-            && grant.is_some() != progress.database().has_key_grant_warning
+            && grant.is_some()
+                != progress
+                    .database()
+                    .raised
+                    .contains(WarningCode::KeyIndexUnusable, None)
             && session.stored(table).is_some()
             && session.is_due(table)
             && session.target(table).is_some_and(is_described)
@@ -114,24 +116,14 @@ async fn set_key_grant_warning(
     grant: Option<&str>,
 ) -> Result<()> {
     let code = WarningCode::KeyIndexUnusable;
-    if let Some(grant) = grant {
-        let message = format!(
-            "the role may not use the schema of the key's type, so each key range scans the index from its start; \
-             run: {grant} If an earlier release copied the table, check for missing rows with `tidegate pipeline verify {}`",
-            session.spec.name()
-        );
-        session
-            .warn(Some(table), Warning::new(code, message))
-            .await?;
-    } else {
-        let has_ended = |warning: &Warning| warning.is(code);
-        session
-            .host
-            .sink
-            .tables()
-            .withdraw(table, has_ended)
-            .await?;
-    }
-    session.progress(table).database_mut().has_key_grant_warning = grant.is_some();
-    Ok(())
+    let scope = WarningScope::Table(table);
+    let Some(grant) = grant else {
+        return end_warning(session, scope, code).await;
+    };
+    let message = format!(
+        "the role may not use the schema of the key's type, so each key range scans the index from its start; \
+         run: {grant} If an earlier release copied the table, check for missing rows with `tidegate pipeline verify {}`",
+        session.spec.name()
+    );
+    warn_once(session, scope, code, None, message).await
 }

@@ -3,15 +3,15 @@
 //! MySQL delivers them all, so a table excludes those that it does not have yet. A column that is stored gets a warning.
 
 use tidegate_capture::Dialect;
-use tidegate_change::{Result, Warning, WarningCode};
+use tidegate_change::{Result, WarningCode};
 use tidegate_privacy::identity::GeneratedInputs;
 use tidegate_stream::spec::Target;
 
 use super::hidden_names::query_of;
 use crate::mirrors::MirrorSession;
-use crate::progress::HasDatabaseTable;
 use crate::rows::renamed;
 use crate::spec::DatabaseSpec;
+use crate::warnings::{WarningScope, warn_once};
 
 impl MirrorSession {
     /// Records the generated columns of some source tables, and checks their existing targets.
@@ -87,20 +87,20 @@ impl MirrorSession {
                 continue;
             };
             let is_clear = stored.find_column(name).is_some() && hidden.get(name).is_none();
-            if is_clear && !self.progress(table).database().exposed.contains(name) {
+            if is_clear {
                 let message = format!(
                     "the source generates this column from the hidden column {input}, and its values were stored in clear \
                      text; if they are sensitive, run `tidegate table hide`"
                 );
-                self.warn(
-                    Some(table),
-                    Warning::new(WarningCode::NewClearColumn, message).in_column(name),
+                let scope = WarningScope::Table(table);
+                warn_once(
+                    self,
+                    scope,
+                    WarningCode::NewClearColumn,
+                    Some(name),
+                    message,
                 )
                 .await?;
-                self.progress(table)
-                    .database_mut()
-                    .exposed
-                    .insert(name.to_owned());
             }
         }
         Ok(())
