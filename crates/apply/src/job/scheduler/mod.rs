@@ -214,7 +214,12 @@ impl Job {
     pub(super) fn advance(&mut self, next: &JobTable, definition: &[Action]) -> Result<()> {
         if let Some(table) = &mut self.table_at {
             let table = Arc::make_mut(table);
-            table.pending = Some(String::from_utf8_lossy(&to_bytes(definition)?).into_owned());
+            // A rewrite of files keeps the definition, and a commit without actions would be rejected as corrupt.
+            table.pending = if definition.is_empty() {
+                None
+            } else {
+                Some(String::from_utf8_lossy(&to_bytes(definition)?).into_owned())
+            };
             table.resolved = next.resolved.clone();
         }
         self.table = Some(next.clone());
