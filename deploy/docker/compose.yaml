@@ -15,19 +15,6 @@ x-node: &node
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
 
-x-compute-node: &compute-node
-  <<: *node
-  # An image of 0.7.0, as in a rollback, rejects these roles, and runs a plain worker.
-  entrypoint:
-    - sh
-    - -c
-    - |
-      export TIDEGATE_ROLES=coordinator,worker
-      tidegate config validate "$$@" > /dev/null 2>&1 || TIDEGATE_ROLES=worker
-      exec tidegate serve "$$@"
-    - sh
-  command: [--config, /etc/tidegate/tidegate.yaml]
-
 x-cluster: &cluster
   TIDEGATE_CLUSTER_PEERS: https://meta-1:7420,https://meta-2:7420,https://meta-3:7420
   TIDEGATE_LAKE: /mnt/lake
@@ -65,15 +52,17 @@ services:
     volumes: [*credentials, "lake:/mnt/lake", "meta-3:/var/lib/tidegate"]
     ports: ["127.0.0.1:7422:7420", "127.0.0.1:7482:7480"]
   worker-1:
-    <<: *compute-node
+    <<: *node
     environment:
       <<: *cluster
+      TIDEGATE_ROLES: coordinator,worker
       TIDEGATE_ADVERTISE: https://worker-1:7420
     volumes: [*credentials, "lake:/mnt/lake", "worker-1:/var/lib/tidegate"]
   worker-2:
-    <<: *compute-node
+    <<: *node
     environment:
       <<: *cluster
+      TIDEGATE_ROLES: coordinator,worker
       TIDEGATE_ADVERTISE: https://worker-2:7420
     volumes: [*credentials, "lake:/mnt/lake", "worker-2:/var/lib/tidegate"]
 

@@ -1,7 +1,6 @@
 """Runs the nodes that a deployment template describes as local processes."""
 
 import http.client
-import os
 import re
 import shlex
 import ssl
@@ -22,8 +21,10 @@ class Machine:
     mounts: dict
     environment: dict = field(default_factory=dict)
     probes: tuple = ("/readyz",)
-    # What runs instead of the binary, and finds that on its PATH.
-    entrypoint: list | None = None
+
+    def is_compute_node(self):
+        roles = "coordinator,worker"
+        return f"--roles={roles}" in self.arguments or self.environment.get("TIDEGATE_ROLES") == roles
 
 
 def documented_credentials(repo, section, directory):
@@ -75,10 +76,8 @@ class Rehearsal:
         with ExitStack() as stack:
             processes = []
             for machine in self.machines:
-                command = machine.entrypoint or [self.cli.binary]
-                command = [*command, *(self.localize(machine, word) for word in machine.arguments)]
+                command = [self.cli.binary, *(self.localize(machine, word) for word in machine.arguments)]
                 env = {name: self.localize(machine, value) for name, value in machine.environment.items()}
-                env["PATH"] = f"{Path(self.cli.binary).parent}:{os.defpath}"
                 processes.append(stack.enter_context(subprocess.Popen(command, env=env, cwd=self.cli.cwd)))
                 stack.callback(processes[-1].kill)
             nodes = list(zip(self.machines, processes, strict=True))
@@ -100,7 +99,7 @@ class Rehearsal:
             assert "PERMISSION_DENIED" in client.fails("table", "list")
             client.env["TIDEGATE_TOKEN_FILE"] = token
             self.eventually(lambda: len(client.json("cluster", "status")["nodes"]) == len(self.machines))
-            compute = sum(machine.entrypoint is not None for machine in self.machines)
+            compute = sum(machine.is_compute_node() for machine in self.machines)
             self.eventually(lambda: compute_nodes(client) == compute)
             lake.create_table({"name": "t", "keys": ["id"], "sequence_by": "seq"})
             assert lake.apply("t", [{"id": 1, "seq": 2}]).inserted == lake.read("t").num_rows == 1

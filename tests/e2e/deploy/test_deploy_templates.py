@@ -34,20 +34,8 @@ def test_the_compose_file(repo, tmp_path, cli, free_port, eventually):
         for directory in mounts.values():
             directory.mkdir(exist_ok=True)
         machines.append(container(repo, name, mounts, service["environment"]))
-        if "entrypoint" in service:
-            machines[-1].entrypoint = [word.replace("$$", "$") for word in service["entrypoint"]]
-            machines[-1].arguments = service["command"]
+    assert sum(machine.is_compute_node() for machine in machines) == 2
     Rehearsal(machines, credentials, cli, free_port, eventually).check()
-
-
-def test_a_release_without_compute_nodes_starts_as_a_worker(repo, cli):
-    script = yaml.safe_load((repo / "deploy/docker/compose.yaml").read_text())["x-compute-node"]["entrypoint"][2]
-    script = script.replace("$$", "$")
-    chart = (repo / "deploy/helm/tidegate/templates/nodes.yaml").read_text()
-    assert all(line in chart for line in script.splitlines())
-    cli.write("bin/tidegate", '#!/bin/sh\n[ "$TIDEGATE_ROLES" = worker ] && echo "$TIDEGATE_ROLES $*"').chmod(0o755)
-    started = subprocess.check_output(["/bin/sh", "-c", script, "sh", "--quiet"], env={"PATH": cli.cwd / "bin"})
-    assert started == b"worker serve --quiet\n"
 
 
 @pytest.mark.core

@@ -57,6 +57,5 @@ def pods(manifests, name, cli):
             arguments=[argument.replace("$(POD_NAME)", pod) for argument in container["args"]],
             mounts={mount["mountPath"]: directories[mount["name"]] for mount in container["volumeMounts"]},
             environment={variable["name"]: variable.get("value", pod) for variable in container["env"]},
-            entrypoint=container.get("command"),
             probes=tuple(probe["path"] for probe in probes),
         )

@@ -29,6 +29,7 @@ def test_the_pods_form_a_cluster(size, render, repo, cli, free_port, eventually)
     manifests = render({} if size == 5 else {"meta": {"replicas": 1}, "worker": {"replicas": 0}, "auth": tokens})
     machines = [*pods(manifests, "tidegate-meta", cli), *pods(manifests, "tidegate-worker", cli)]
     assert len(machines) == size
+    assert sum(machine.is_compute_node() for machine in machines) == (2 if size == 5 else 0)
     Rehearsal(machines, credentials, cli, free_port, eventually).check()
 
 

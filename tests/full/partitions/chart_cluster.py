@@ -56,9 +56,8 @@ class Pod:
 
     def start(self) -> None:
         mounts = self.machine.mounts | {"/tidegate": Path(self.binary)}
-        entrypoint = self.machine.entrypoint or ["/tidegate"]
-        command = in_container(self.root, mounts, [*entrypoint, *self.machine.arguments])
-        environment = {"PATH": f"/:{os.environ['PATH']}"} | self.machine.environment
+        command = in_container(self.root, mounts, ["/tidegate", *self.machine.arguments])
+        environment = {"PATH": os.environ["PATH"]} | self.machine.environment
         with self.log.open("a") as log, entered(self.host.namespace):
             self.process = subprocess.Popen(command, env=environment, stdout=log, stderr=log)
 

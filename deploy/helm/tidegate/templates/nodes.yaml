@@ -1,7 +1,7 @@
 {{- /* Workers are a StatefulSet too, because a node must advertise a host name that its certificate covers. */}}
 {{- $name := include "tidegate.name" . }}
 {{- $metaRoles := ternary "meta,coordinator" "meta,coordinator,worker" (or (not (empty .Values.worker.autoscaled)) (gt (int .Values.worker.replicas) 0)) }}
-{{- range $component := list "meta" "worker" }}
+{{- range $component, $roles := dict "meta" $metaRoles "worker" "coordinator,worker" }}
 {{- $nodes := index $.Values $component }}
 {{- $selector := printf "%s\napp.kubernetes.io/component: %s" (include "tidegate.selector" $) $component | fromYaml }}
 ---
@@ -67,24 +67,11 @@ spec:
         - name: tidegate
           image: "{{ $.Values.image.repository }}:{{ $.Values.image.tag | default $.Chart.AppVersion }}"
           imagePullPolicy: {{ $.Values.image.pullPolicy }}
-          {{- if eq $component "worker" }}
-          # These are compute nodes. An image of 0.7.0, as in a rollback, rejects those roles, and runs a plain worker.
-          command:
-            - sh
-            - -c
-            - |
-              export TIDEGATE_ROLES=coordinator,worker
-              tidegate config validate "$@" > /dev/null 2>&1 || TIDEGATE_ROLES=worker
-              exec tidegate serve "$@"
-            - sh
-          {{- end }}
           args:
-            {{- if eq $component "meta" }}
             - serve
-            - --roles={{ $metaRoles }}
-            {{- end }}
             - --quiet
             - --config=/etc/tidegate/config/tidegate.yaml
+            - --roles={{ $roles }}
             - --advertise=https://$(POD_NAME).{{ include "tidegate.domain" $ }}:7420
           env:
             - name: POD_NAME
