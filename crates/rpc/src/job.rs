@@ -1,29 +1,14 @@
-//! The requests and states of jobs, and the headers that concern them.
+//! The ids and states of jobs, and the headers that concern them.
 
 use serde_json::{Value, json};
 
-use crate::v1::start_job_request::Work as StartWork;
-use crate::v1::submit_job_request::Work;
-use crate::v1::{JobActivity, JobRetry, JobState, StartJobRequest, SubmitJobRequest};
+use crate::v1::{JobActivity, JobRetry, JobState};
 
 /// On a retry: the milliseconds since the first attempt. A job that was cancelled in that time is not submitted again.
 pub const RETRY_HEADER: &str = "tidegate-retry-ms";
 
 /// On `WatchBatch`: the watch continues while the batch's job waits for the end of an outage, instead of reporting it.
 pub const WAIT_HEADER: &str = "tidegate-wait-through-outages";
-
-impl From<StartWork> for Work {
-    fn from(work: StartWork) -> Self {
-        match work {
-            StartWork::Optimize(job) => Self::Optimize(job),
-            StartWork::Vacuum(job) => Self::Vacuum(job),
-            StartWork::Verify(job) => Self::Verify(job),
-            StartWork::Export(job) => Self::Export(job),
-            StartWork::Alter(job) => Self::Alter(job),
-            StartWork::Erase(job) => Self::Erase(job),
-        }
-    }
-}
 
 /// The job id of a batch for which the cluster has recorded no job.
 #[must_use]
@@ -35,16 +20,6 @@ pub fn batch_job_id(table: &str, batch_id: &str) -> String {
 #[must_use]
 pub fn batch_of_job_id(job_id: &str) -> Option<(&str, &str)> {
     job_id.strip_prefix("batch/")?.split_once('/')
-}
-
-impl From<StartJobRequest> for SubmitJobRequest {
-    fn from(request: StartJobRequest) -> Self {
-        Self {
-            table: request.table,
-            job_id: request.job_id,
-            work: request.work.map(Work::from),
-        }
-    }
 }
 
 /// A state as the command line and the console name it.

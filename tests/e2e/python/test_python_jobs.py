@@ -174,10 +174,10 @@ def test_an_erasure_is_the_same_job_in_either_form_of_its_request(lake):
     lake.apply("t", EVENTS)
     erasure = {"keys": ['{"id": 1}']}
 
-    def submit(method, **work):
-        return lake._cluster.call("JobService", method, table="t", job_id="person", **work).job
+    def submit(**work):
+        return lake._cluster.call("JobService", "SubmitJob", table="t", job_id="person", **work).job
 
-    first = submit("StartJob", erase=erasure)
-    assert submit("SubmitJob", erase_with={"erasure": erasure}).submitted_at == first.submitted_at
+    first = submit(erase=erasure)
+    assert submit(erase_with={"erasure": erasure}).submitted_at == first.submitted_at
     with pytest.raises(tidegate.TidegateError, match="other work"):
-        submit("SubmitJob", erase_with={"erasure": erasure, "cascade": True})
+        submit(erase_with={"erasure": erasure, "cascade": True})

@@ -83,12 +83,11 @@ fn api_rule(service: &str, method: &str) -> Option<Rule> {
         ("BatchService", "CancelBatch") => MAINTAIN,
 
         ("MaintenanceService", "Optimize" | "Vacuum" | "Verify" | "VerifyErasures") => MAINTAIN,
-        ("JobService", "StartJob") => Custom(start_job),
         ("JobService", "SubmitJob") => Custom(submit_job),
         ("JobService", "GetJob" | "ListJobs" | "CancelJob") => Authenticated,
         ("MaintenanceService", "ExplainKey") => READ,
         ("MaintenanceService", "ReplayRejects") => WRITE,
-        ("MaintenanceService", "Restore" | "Erase" | "EraseWith") => ADMIN,
+        ("MaintenanceService", "Restore" | "EraseWith") => ADMIN,
         ("MaintenanceService", "RecoverLake") => Requires(Admin),
 
         ("PipelineService", "GetTableDependents") => INSPECT,
@@ -153,21 +152,10 @@ fn create_table(caller: &Caller, message: &[u8]) -> Result<()> {
     }
 }
 
-fn start_job(caller: &Caller, message: &[u8]) -> Result<()> {
-    require_for_job(
-        caller,
-        first_field::<tidegate_rpc::v1::StartJobRequest>(message)?.into(),
-    )
-}
-
-fn submit_job(caller: &Caller, message: &[u8]) -> Result<()> {
-    require_for_job(caller, first_field(message)?)
-}
-
 /// A job needs what the RPC for the same work needs. An export also copies rows.
-fn require_for_job(caller: &Caller, request: tidegate_rpc::v1::SubmitJobRequest) -> Result<()> {
+fn submit_job(caller: &Caller, message: &[u8]) -> Result<()> {
     use tidegate_rpc::v1::submit_job_request::Work;
-    let tidegate_rpc::v1::SubmitJobRequest { table, work, .. } = request;
+    let tidegate_rpc::v1::SubmitJobRequest { table, work, .. } = first_field(message)?;
     if let Some(Work::Erase(_) | Work::EraseWith(_)) = work {
         return caller.require_on(Admin, &table);
     }

@@ -130,13 +130,6 @@ async fn respond<T>(
 }
 
 impl JobApi {
-    async fn start_job(
-        &self,
-        request: Request<v1::StartJobRequest>,
-    ) -> Result<Response<v1::StartJobResponse>, Status> {
-        Box::pin(self.submit_job(request.map(Into::into))).await
-    }
-
     async fn submit_job(
         &self,
         request: Request<v1::SubmitJobRequest>,
@@ -241,7 +234,6 @@ impl JobApi {
 impl JobService for JobApi {
     grpc_methods! {
         JobApi:
-        fn start_job(v1::StartJobRequest) -> v1::StartJobResponse;
         fn submit_job(v1::SubmitJobRequest) -> v1::StartJobResponse;
         fn get_job(v1::GetJobRequest) -> v1::GetJobResponse;
         fn list_jobs(v1::ListJobsRequest) -> v1::ListJobsResponse;

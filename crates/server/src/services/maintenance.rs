@@ -137,18 +137,6 @@ impl MaintenanceApi {
         }
     }
 
-    async fn erase(
-        &self,
-        request: Request<v1::EraseRequest>,
-    ) -> Result<Response<v1::EraseResponse>, Status> {
-        let request = request.map(|asked| v1::EraseWithRequest {
-            table: asked.table,
-            job: asked.erasure.map(Into::into),
-            dry_run: asked.dry_run,
-        });
-        Box::pin(self.erase_with(request)).await
-    }
-
     async fn erase_with(
         &self,
         request: Request<v1::EraseWithRequest>,
@@ -221,7 +209,6 @@ impl MaintenanceService for MaintenanceApi {
         fn restore(v1::RestoreRequest) -> v1::RestoreResponse;
         fn recover_lake(v1::RecoverLakeRequest) -> v1::RecoverLakeResponse;
         fn vacuum(v1::VacuumRequest) -> v1::VacuumResponse;
-        fn erase(v1::EraseRequest) -> v1::EraseResponse;
         fn erase_with(v1::EraseWithRequest) -> v1::EraseResponse;
         fn verify_erasures(v1::VerifyErasuresRequest) -> v1::VerifyErasuresResponse;
         fn verify(v1::VerifyRequest) -> v1::VerifyResponse;
