@@ -65,9 +65,6 @@ pub(crate) struct GlobalOptions {
     /// Write exact CSV. Otherwise, text that a spreadsheet would run as a formula is prefixed with an apostrophe.
     #[arg(long, global = true, hide_short_help = true, help_heading = COMMON)]
     pub(crate) raw_csv: bool,
-    /// Escape formulas in CSV, which is the default.
-    #[arg(long, global = true, hide = true, conflicts_with = "raw_csv")]
-    pub(crate) escape_formulas: bool,
     /// Wait for the data directory's lock instead of failing.
     #[arg(long, global = true, hide_short_help = true, help_heading = COMMON)]
     pub(crate) wait_lock: bool,

@@ -236,9 +236,9 @@ fn output_format(options: &GlobalOptions) -> Result<OutputFormat> {
     match options.output.into() {
         OutputFormat::Csv if options.raw_csv => Ok(OutputFormat::Csv),
         OutputFormat::Csv => Ok(OutputFormat::SpreadsheetCsv),
-        _ if options.raw_csv || options.escape_formulas => Err(Error::new(
+        _ if options.raw_csv => Err(Error::new(
             Code::InvalidArgument,
-            "--raw-csv and --escape-formulas require --output csv",
+            "--raw-csv requires --output csv",
         )),
         format => Ok(format),
     }

@@ -52,9 +52,8 @@ def test_only_formulas_are_escaped_and_only_in_csv(cli):
     # The tests' `run` reads a carriage return and a newline as a newline.
     read = [value.replace("\r\n", "\n") for value in values]
     escaped = ["'=v", *(f"'{value}" for value in formulas), *read[len(formulas) :]]
-    for options in [], ["--escape-formulas"]:
-        found, note = column("read", "t", "--order", *options)
-        assert found == escaped and f"escaped {len(formulas) + 1} cells" in note
+    found, note = column("read", "t", "--order")
+    assert found == escaped and f"escaped {len(formulas) + 1} cells" in note
     assert column("read", "t", "--order", "--raw-csv") == (["=v", *read], "")
     assert f"escaped {len(formulas) + 1} cells" in column("changes", "t", "--from", "0")[1]
     lines = cli.run("read", "t", "--order", "-o", "jsonl").stdout.split("\n")[:-1]
