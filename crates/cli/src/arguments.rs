@@ -179,7 +179,7 @@ pub(crate) enum Command {
     /// Show and change the members of a cluster.
     #[command(subcommand)]
     Cluster(cluster::Noun),
-    /// List what this release will rewrite, stop or refuse in the data directory or the cluster of an earlier one.
+    /// Check that this release accepts the protocol, settings and tables of an earlier one.
     ///
     /// Run it with the new binary before the upgrade. It changes nothing.
     Upgrade(edition::UpgradeArguments),

@@ -97,7 +97,7 @@ fn shorten(cell: &mut String, notes: &mut Vec<String>) {
 }
 
 /// The pipeline's file as JSON, without secrets.
-pub(crate) async fn definition(context: &Context, name: &str) -> Result<String> {
+pub(super) async fn definition(context: &Context, name: &str) -> Result<String> {
     match context.cluster() {
         Some(client) => client.get_pipeline_definition(name).await,
         None => Ok(tidegate_pipeline::local_definition(&context.local, name)?.to_string()),

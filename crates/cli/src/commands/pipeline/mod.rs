@@ -23,7 +23,6 @@ use tidegate_pipeline::{Host, PipelineSpec};
 use tidegate_server::StorageMeter;
 use tidegate_server::extension::{Extensions, NodeHandle};
 
-pub(crate) use history::definition;
 pub(crate) use mirror::{Mirror, mirror};
 pub(crate) use running::apply_feed;
 
@@ -214,7 +213,7 @@ pub(crate) async fn run(context: &Context, noun: Noun) -> Result<()> {
     output::status(context, status?).await
 }
 
-pub(crate) async fn list(context: &Context) -> Result<Vec<v1::Pipeline>> {
+async fn list(context: &Context) -> Result<Vec<v1::Pipeline>> {
     match context.cluster() {
         Some(client) => client.list_pipelines().await,
         None => tidegate_pipeline::local_pipelines(&context.local, context.clock.now_ms()),
