@@ -233,6 +233,8 @@ pub const FLOW_PREFIX: &str = "flow-";
 
 /// Rises with each release whose planner corrects results, so that the views of earlier ones are planned again.
 pub const PLANNER_REVISION: u32 = 3;
+/// The revision of release 0.8.0. Earlier planners had faults that the text of a plan does not show.
+const RELIABLE_PLANNER_MIN: u32 = 3;
 
 /// How a materialized view was last refreshed.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -297,6 +299,12 @@ impl RefreshRecord {
     #[must_use]
     pub fn is_planner_current(&self) -> bool {
         self.planner >= PLANNER_REVISION
+    }
+
+    /// Whether an equal digest of the plan shows that this release would compute the same rows.
+    #[must_use]
+    pub fn has_reliable_digest(&self) -> bool {
+        self.planner >= RELIABLE_PLANNER_MIN
     }
 }
 

@@ -92,12 +92,12 @@ def test_operators_are_incremental_and_exact(cli, kind):
 
 
 @pytest.mark.core
-def test_the_state_of_an_earlier_release_is_continued(cli):
+def test_the_state_of_an_earlier_release_is_rebuilt_and_then_continued(cli):
     """The archive has `TABLES` and `STORED_QUERIES`. Never regenerate it."""
     with tarfile.open(Path(__file__).parents[1] / "released/views/state.tar.xz") as archive:
         archive.extractall(cli.cwd)
-    # The plan of a rank filter has another text now, so that view starts a new state.
-    assert "v2 was recomputed" in sql(cli, "REFRESH MATERIALIZED VIEW v2")
+    for number in range(len(STORED_QUERIES)):
+        assert f"v{number} was recomputed" in sql(cli, f"REFRESH MATERIALIZED VIEW v{number}")
     check_refreshes(cli, STORED_QUERIES, CHANGES[:1])
 
 

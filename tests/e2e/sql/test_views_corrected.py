@@ -1,4 +1,4 @@
-"""An upgrade recomputes the views that a fault of the planner made wrong, and only those."""
+"""The views of releases before 0.8.0 are recomputed once, because a fault of the planner may have made them wrong."""
 
 import tarfile
 from collections import Counter
@@ -27,7 +27,7 @@ RIGHT = {
 }
 
 
-def test_only_wrong_views_are_recomputed_and_only_once(cli):
+def test_views_are_recomputed_only_once(cli):
     """The archive has `TABLE` and these views, from a build with the faults. Never regenerate it."""
     with tarfile.open(Path(__file__).parents[1] / "released/views/planner-faults.tar.xz") as archive:
         archive.extractall(cli.cwd)
@@ -45,8 +45,7 @@ def test_only_wrong_views_are_recomputed_and_only_once(cli):
         return {name for name in views if f"{name} was recomputed" in done.stdout + done.stderr}
 
     assert set(filter(is_wrong, views)) == set(WRONG)
-    # The text of a plan with a generator has changed too.
-    assert recomputed_after("") - {"exploded", "exploded_sums"} == set(WRONG)
+    assert recomputed_after("") == set(views)
     assert recomputed_after("INSERT INTO t VALUES (1, 5);") == set()
 
 
@@ -91,8 +90,9 @@ def test_a_wrong_view_is_not_current_until_it_is_recomputed(cli, serve, is_serve
         assert not list(filter(is_wrong, views)) and not not_current()
         return {name for name in views if f"{name} was recomputed" in done.stdout + done.stderr}
 
-    assert set(filter(is_wrong, views)) == not_current() == set(WRONG_IN_0_6)
-    assert recomputed_after("") == set(WRONG_IN_0_6)
+    assert set(filter(is_wrong, views)) == set(WRONG_IN_0_6)
+    assert not_current() == set(views)
+    assert recomputed_after("") == set(views)
     assert recomputed_after("INSERT INTO o VALUES (4, 3, 30);") <= {"page", "shared"}
 
 
@@ -117,7 +117,7 @@ RIGHT_IN_0_7 = {
 }
 
 
-def test_views_of_release_0_7_are_recomputed_once_if_they_can_be_wrong(cli):
+def test_views_of_release_0_7_are_recomputed_even_if_their_plans_have_the_same_text(cli):
     """The archive has `FLOATS` and these views, from release 0.7.0. Never regenerate it."""
     with tarfile.open(Path(__file__).parents[1] / "released/views/floats-0.7.0.tar.xz") as archive:
         archive.extractall(cli.cwd)
@@ -131,6 +131,6 @@ def test_views_of_release_0_7_are_recomputed_once_if_they_can_be_wrong(cli):
         return {name for name in views if f"{name} was recomputed" in done.stdout + done.stderr}
 
     not_current = {name for name in views if cli.json("table", "describe", name)["view"]["state"] != "current"}
-    assert wrong() == not_current == set(WRONG_IN_0_7)
-    assert recomputed() == set(WRONG_IN_0_7)
+    assert wrong() == set(WRONG_IN_0_7)
+    assert recomputed() == not_current == set(views)
     assert not wrong() and not recomputed()

@@ -99,47 +99,6 @@ fn compares_constants(term: &Expr) -> Result<bool> {
     Ok(!varies && !term.is_volatile())
 }
 
-/// Whether an operator compares floats in a place where release 0.7.0 compared their bits.
-pub(super) fn had_bitwise_comparison(node: &LogicalPlan) -> Result<bool> {
-    let inputs = node.inputs();
-    if inputs.is_empty() {
-        return Ok(false);
-    }
-    let schema = merge_schema(&inputs);
-
-    let is_float = |value: &Expr| has_floats(value, &schema);
-    let is_nested = |value: &Expr| {
-        is_float(value) && value.get_type(&schema).is_ok_and(|found| found.is_nested())
-    };
-    let is_affected = |term: &Expr| {
-        let has_plain_floats = match term {
-            Expr::Case(case) => case.expr.as_deref().is_some_and(is_float),
-            Expr::GroupingSet(sets) => sets.distinct_expr().into_iter().any(is_float),
-            Expr::AggregateFunction(call) => {
-                !call.params.distinct && call.params.order_by.iter().any(|key| is_float(&key.expr))
-            }
-            Expr::WindowFunction(call) => {
-                compares_arguments(call.fun.name(), call.params.distinct)
-                    && call.params.args.iter().any(is_float)
-            }
-            _ => false,
-        };
-        let mut term = term.clone();
-        Ok(has_plain_floats
-            || compared_operands(&mut term)
-                .iter()
-                .any(|operand| is_nested(operand)))
-    };
-    let mut keys = 0..key_count(node);
-    let search = node.apply_expressions(|value| {
-        let is_key = keys.next().is_some();
-        Ok(stop_if(
-            (is_key && is_nested(value)) || value.exists(is_affected)?,
-        ))
-    })?;
-    Ok(search == TreeNodeRecursion::Stop)
-}
-
 fn stop_if(is_found: bool) -> TreeNodeRecursion {
     if is_found {
         TreeNodeRecursion::Stop

@@ -33,7 +33,7 @@ impl AnalyzerRule for SortedMapGroups {
     }
 }
 
-pub(crate) fn may_group_maps(node: &LogicalPlan) -> bool {
+fn may_group_maps(node: &LogicalPlan) -> bool {
     let mut fields = node.schema().fields().iter();
     matches!(node, LogicalPlan::Aggregate(_) | LogicalPlan::Distinct(_))
         && fields.any(|field| has_map(field.data_type()))

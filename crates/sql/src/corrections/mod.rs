@@ -3,7 +3,6 @@
 //! A view's state is named by the text of its optimized plan. A correction therefore changes only plans that have the
 //! fault: their views are recomputed once, and the others keep their state.
 
-mod changed_results;
 mod distinct_pairs;
 mod floats;
 mod laterals;
@@ -21,11 +20,9 @@ use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
 use datafusion::logical_expr::LogicalPlan;
 use datafusion::optimizer::{ApplyOrder, Optimizer, OptimizerConfig, OptimizerRule};
 
-pub(crate) use changed_results::has_changed_results;
 pub(crate) use distinct_pairs::DistinctPairs;
-pub(crate) use map_groups::{SortedMapGroups, may_group_maps};
-pub(crate) use null_safe_joins::has_mixed_joins;
-pub(crate) use orderings::{breaks_ties_of_groups, physical_plan, sorts_after_offset};
+pub(crate) use map_groups::SortedMapGroups;
+pub(crate) use orderings::physical_plan;
 pub(crate) use totals::has_total;
 pub(crate) use uniqueness::correct as correct_dependencies;
 

@@ -10,8 +10,6 @@ use datafusion::common::{NullEquality, Result};
 use datafusion::logical_expr::utils::conjunction;
 use datafusion::logical_expr::{LogicalPlan, Operator, binary_expr};
 
-use super::any_node;
-
 fn is_null_safe(node: &LogicalPlan) -> bool {
     matches!(node, LogicalPlan::Join(join) if join.null_equality == NullEquality::NullEqualsNull)
 }
@@ -30,21 +28,4 @@ pub(super) fn move_keys_to_filter(node: LogicalPlan) -> Result<Transformed<Logic
         }
         other => Ok(Transformed::no(other)),
     }
-}
-
-/// Whether an optimized plan has adjacent joins of different kinds. DataFusion 55 confused their kinds, which the text
-/// of a plan does not show.
-pub(crate) fn has_mixed_joins(plan: &LogicalPlan) -> Result<bool> {
-    // An inner join may have become a semi join.
-    let was_inner =
-        |node: &LogicalPlan| matches!(node, LogicalPlan::Join(join) if !join.join_type.is_outer());
-    any_node(plan, |node| {
-        was_inner(node)
-            && node.inputs().into_iter().any(|mut input| {
-                while let LogicalPlan::Projection(projection) = input {
-                    input = projection.input.as_ref();
-                }
-                was_inner(input) && is_null_safe(input) != is_null_safe(node)
-            })
-    })
 }

@@ -13,11 +13,9 @@ use datafusion::common::{DataFusionError, Result};
 use datafusion::execution::SessionState;
 use datafusion::logical_expr::{
     ColumnarValue, Expr, LogicalPlan, Projection, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF,
-    ScalarUDFImpl, Signature, SkipType, Volatility,
+    ScalarUDFImpl, Signature, Volatility,
 };
 use datafusion::physical_plan::ExecutionPlan;
-
-use super::any_node;
 
 /// Hides what is known about those columns from an operator of an optimized plan.
 pub(super) fn hide_false_orderings(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
@@ -57,7 +55,7 @@ pub(crate) async fn physical_plan(
 }
 
 /// Whether an operator sorts by several keys, and its input has groups that are already sorted.
-pub(crate) fn breaks_ties_of_groups(node: &LogicalPlan) -> Result<bool> {
+fn breaks_ties_of_groups(node: &LogicalPlan) -> Result<bool> {
     let has_several_keys = |term: &Expr| {
         Ok(
             matches!(term, Expr::WindowFunction(call) if call.params.partition_by.len() + call.params.order_by.len() > 1),
@@ -81,17 +79,6 @@ pub(crate) fn breaks_ties_of_groups(node: &LogicalPlan) -> Result<bool> {
         .clone()
         .any(|node| matches!(node, LogicalPlan::Aggregate(_)))
         && below.any(|node| matches!(node, LogicalPlan::Sort(_) | LogicalPlan::Window(_))))
-}
-
-/// Whether a plan sorts the rows after an `OFFSET` again. DataFusion 55 then returned too few, from the same plan text.
-pub(crate) fn sorts_after_offset(plan: &LogicalPlan) -> Result<bool> {
-    let has_offset = |node: &LogicalPlan| matches!(node, LogicalPlan::Limit(limit) if !matches!(limit.get_skip_type(), Ok(SkipType::Literal(0))));
-    any_node(plan, |node| {
-        matches!(
-            node,
-            LogicalPlan::Sort(_) | LogicalPlan::Window(_) | LogicalPlan::Aggregate(_)
-        ) && !matches!(any_node(node, has_offset), Ok(false))
-    })
 }
 
 fn hide_columns(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {

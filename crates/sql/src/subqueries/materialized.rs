@@ -136,7 +136,7 @@ impl SharedCtes {
 }
 
 /// Whether a node is one use of a volatile CTE.
-pub(crate) fn is_shared_cte(node: &LogicalPlan) -> bool {
+fn is_shared_cte(node: &LogicalPlan) -> bool {
     matches!(node, LogicalPlan::SubqueryAlias(named) if named.alias.table().starts_with(SHARED_CTE))
 }
 

@@ -45,12 +45,12 @@ use datafusion::optimizer::{AnalyzerRule, OptimizerContext, OptimizerRule};
 
 use crate::corrections::any_node;
 pub(crate) use exclusion::split_exclusion;
-pub(crate) use materialized::{SharedCtes, SharedRows, is_shared_cte};
+pub(crate) use materialized::{SharedCtes, SharedRows};
 use native::Position;
 use operators::{COPIED_OPERATORS_MAX, columns_of, filter, project, size_of, too_large};
 use outer::OuterRows;
-use references::{free_references, is_correlated, map_expressions};
-pub(crate) use references::{has_column, has_term, is_subquery, subquery_of, with_outer_names};
+use references::{free_references, is_correlated, is_subquery, map_expressions};
+pub(crate) use references::{has_column, has_term, subquery_of, with_outer_names};
 
 /// An operator is visited again for each subquery around it.
 const STEPS_PER_OPERATOR: usize = 20;

@@ -22,7 +22,6 @@ use super::rewrites::StreamShape;
 use crate::catalog::StoredView;
 use crate::catalog::spec::declared_columns;
 use crate::context::Context;
-use crate::corrections::{has_changed_results, has_mixed_joins, sorts_after_offset};
 use crate::error::{from_datafusion, invalid, unsupported};
 use crate::plan::{Executor, Planner};
 use crate::sources::TableRows;
@@ -227,19 +226,6 @@ impl ViewQuery {
                 .iter()
                 .map(|(_, origin)| origin.clone()),
         );
-        // Earlier releases computed other rows from the same text of these plans.
-        if has_mixed_joins(plan).map_err(from_datafusion)? {
-            parts.push("mixed joins".to_owned());
-        }
-        if Strategy::sorts_recomputed_groups(plan) {
-            parts.push("sorted groups".to_owned());
-        }
-        if sorts_after_offset(plan).map_err(from_datafusion)? {
-            parts.push("sorted after an offset".to_owned());
-        }
-        if has_changed_results(plan).map_err(from_datafusion)? {
-            parts.push("nested floats or wrapped JSON".to_owned());
-        }
         Ok(RefreshRecord {
             planner: PLANNER_REVISION,
             definition: definition_digest(&self.spec),

@@ -90,6 +90,7 @@ pub(super) async fn continued_lineage(
     let reason = match recorded.refresh.as_ref().zip(wanted.refresh.as_ref()) {
         None => "it has no recorded input versions",
         Some((last, next)) if last.definition != next.definition => "its definition changed",
+        Some((last, _)) if !last.has_reliable_digest() => "an earlier release computed it",
         Some((last, next)) if last.plan != next.plan || recorded.has_other_inputs => {
             "its query plan changed"
         }

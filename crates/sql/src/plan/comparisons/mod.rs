@@ -16,7 +16,7 @@ use tidegate_change::{Result, Warning, WarningCode};
 use super::Planner;
 use crate::error::from_datafusion;
 pub(super) use numbers::NumericText;
-pub(crate) use padding::{IgnoredPadding, Rewriter as PaddingRewriter, Spaces, ignores_padding};
+pub(crate) use padding::{IgnoredPadding, Rewriter as PaddingRewriter, Spaces};
 pub(crate) use trace::{RowOrder, Trace};
 
 impl Trace {

@@ -21,7 +21,6 @@ use super::obstacles::{Obstacles, VARYING_CALL, cheaper_from_groups, has_varying
 use super::state::{StateTable, is_stateful, read_as};
 use super::subqueries::subqueries_of;
 use super::{percentiles, rewrite};
-use crate::corrections::breaks_ties_of_groups;
 use crate::error::from_datafusion;
 use crate::plan::Executor;
 use crate::sources::TableRows;
@@ -84,16 +83,6 @@ impl Strategy {
             plan,
             is_incremental: true,
             obstacle,
-        })
-    }
-
-    /// Whether an earlier release may have ignored sort keys in this plan. It never did for groups from a state table.
-    pub(crate) fn sorts_recomputed_groups(plan: &LogicalPlan) -> bool {
-        has_operator(plan, |node| {
-            !matches!(breaks_ties_of_groups(node), Ok(false))
-                && has_operator(node, |below| {
-                    matches!(below, LogicalPlan::Aggregate(_)) && !is_stored_aggregate(below)
-                })
         })
     }
 

@@ -56,11 +56,6 @@ pub(super) fn ignore_padding(plan: LogicalPlan) -> Result<LogicalPlan> {
     Ok(Rewriter::default().plan(plan)?.0)
 }
 
-/// Whether the rewrite changes a plan.
-pub(crate) fn ignores_padding(plan: &LogicalPlan) -> Result<bool> {
-    Ok(ignore_padding(plan.clone())? != *plan)
-}
-
 /// Rewrites plans, or the expressions of a statement that joins rows itself.
 #[derive(Debug, Default)]
 pub(crate) struct Rewriter(Trace);
