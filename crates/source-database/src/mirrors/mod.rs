@@ -71,8 +71,7 @@ pub(crate) struct MirrorSession {
     rename_history: privacy::RenameHistory,
     /// By table: the marks of its sources' columns.
     text_comparisons: BTreeMap<String, TextComparisons>,
-    /// The columns of the database's foreign keys, once they were needed.
-    linked_columns: Option<numbers::LinkedColumns>,
+    linked_columns: numbers::LinkedColumns,
 }
 
 impl Deref for MirrorSession {
@@ -116,7 +115,7 @@ impl MirrorSession {
             prepared: BTreeMap::new(),
             database_id: None,
             text_comparisons: BTreeMap::new(),
-            linked_columns: None,
+            linked_columns: numbers::LinkedColumns::default(),
             rename_history: privacy::RenameHistory::default(),
         }
     }

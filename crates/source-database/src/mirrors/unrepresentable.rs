@@ -85,16 +85,15 @@ fn warns_of_nulls(snapshot: &TableSnapshot) -> Result<bool> {
     Ok(warnings.any(|lasting| lasting.warning.is(WarningCode::SetToNull)))
 }
 
-impl MirrorSession {
-    /// The policy of a table's next batch, which also applies the edits of the pipeline file.
-    pub(super) fn unrepresentable_policy(&self, spec: &TableSpec) -> Result<OnUnrepresentable> {
-        let settings = self.target(&spec.name).map(Target::settings).transpose()?;
-        let chosen = settings.and_then(|settings| settings.on_unrepresentable);
-        Ok(chosen
-            .or(spec.on_unrepresentable)
-            .unwrap_or(OnUnrepresentable::Fail))
-    }
+/// The policy of a table's next batch, which also applies the edits of the pipeline file.
+pub(super) fn policy_of(target: &Target, spec: &TableSpec) -> Result<OnUnrepresentable> {
+    let chosen = target.settings()?.on_unrepresentable;
+    Ok(chosen
+        .or(spec.on_unrepresentable)
+        .unwrap_or(OnUnrepresentable::Fail))
+}
 
+impl MirrorSession {
     /// Fails if a batch has a value that would become NULL unasked.
     pub(super) async fn check_representable(&self, table: &str, shares: &Shares) -> Result<()> {
         for (_, share) in shares {
@@ -110,7 +109,7 @@ impl MirrorSession {
                 continue;
             };
             let (_, spec) = self.host.sink.latest(table).await?;
-            if self.unrepresentable_policy(&spec)? != OnUnrepresentable::Fail {
+            if policy_of(target, &spec)? != OnUnrepresentable::Fail {
                 return Ok(());
             }
             let delivery = std::sync::Arc::clone(share);

@@ -9,7 +9,7 @@ use std::sync::atomic::AtomicU64;
 use serde::{Deserialize, Serialize};
 use tidegate_capture::mirror::{TableCopy, member_name};
 use tidegate_capture::{
-    Address, Chunk, CopyPlan, Dialect, FilterTypes, Layout, Lsn, SourceTypes, Staged,
+    Address, Chunk, CopyPlan, Dialect, FilterTypes, Layout, Lsn, SourceTypes, Staged, source_name,
 };
 use tidegate_change::spec::TextComparisons;
 use tidegate_change::{Code, Error, Result, Warning};
@@ -106,6 +106,15 @@ const MYSQL_NOW: &str =
 /// Autocommitted reads, such as our own, never write.
 const MYSQL_OLDEST: &str = "SELECT TIMESTAMPDIFF(MICROSECOND, '1970-01-01', \
     CONVERT_TZ(MIN(trx_started), 'SYSTEM', '+00:00')) FROM information_schema.innodb_trx WHERE NOT trx_is_read_only";
+const POSTGRES_REFERENCES: &str = "SELECT nspname, relname, attname FROM pg_catalog.pg_constraint k, \
+    LATERAL (VALUES (conrelid, conkey), (confrelid, confkey)) side (relation, numbers) \
+    JOIN pg_catalog.pg_attribute ON attrelid = relation AND attnum = ANY (numbers) \
+    JOIN pg_catalog.pg_class c ON c.oid = relation JOIN pg_catalog.pg_namespace n ON n.oid = relnamespace \
+    WHERE k.contype = 'f'";
+const MYSQL_REFERENCES: &str = "SELECT table_schema, table_name, column_name \
+    FROM information_schema.key_column_usage WHERE referenced_table_name IS NOT NULL \
+    UNION ALL SELECT referenced_table_schema, referenced_table_name, referenced_column_name \
+    FROM information_schema.key_column_usage WHERE referenced_table_name IS NOT NULL";
 
 fn other_database() -> Error {
     Error::internal("a table belongs to another database")
@@ -220,6 +229,22 @@ impl Reader {
                     .collect()
             }
         })
+    }
+
+    /// Returns the columns on either side of a foreign key, each with its source table.
+    pub(crate) async fn linked_columns(&mut self) -> Result<BTreeSet<(String, String)>> {
+        let sql = match self {
+            Self::Postgres(_) => POSTGRES_REFERENCES,
+            Self::Mysql(_) => MYSQL_REFERENCES,
+        };
+        let rows = self.query(sql).await?;
+        let linked = rows.iter().filter_map(|row| match row.as_slice() {
+            [Some(schema), Some(table), Some(column)] => {
+                Some((source_name(schema, table), column.clone()))
+            }
+            _ => None,
+        });
+        Ok(linked.collect())
     }
 
     /// Describes those of the listed tables that still exist, by their current names.
