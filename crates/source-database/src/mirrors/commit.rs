@@ -220,7 +220,7 @@ impl MirrorSession {
         }
         if delivered.is_whole_copy {
             let layout = self.received(table, &delivered.layout).await?;
-            let layout = self.with_marks(table, layout);
+            let layout = self.marks.add_to(layout, table, self.target(table));
             let layout = self.with_decimals(table, layout, digits, &[]).await?;
             let followed = self.followed(table);
             replacement =
@@ -341,7 +341,8 @@ impl MirrorSession {
         }
         let (members, union) = self.members(table)?;
         if members.layouts.keys().all(|name| joint.contains(name)) {
-            return Ok(Some(self.with_marks(table, union.clone())));
+            let union = self.marks.add_to(union.clone(), table, self.target(table));
+            return Ok(Some(union));
         }
         let message = "a source changed while all of them were copied";
         Err(Error::new(Code::Unavailable, message).with_hint("the copy is repeated"))

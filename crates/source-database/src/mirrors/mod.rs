@@ -33,7 +33,6 @@ use futures::future::BoxFuture;
 use tempfile::TempDir;
 use tidegate_capture::StagingMemory;
 use tidegate_capture::mirror::{MirrorName, Options, Target};
-use tidegate_change::spec::TextComparisons;
 use tidegate_change::{Error, Result};
 use tidegate_privacy::identity::{Followed, GeneratedInputs};
 use tidegate_stream::session::Session;
@@ -69,8 +68,7 @@ pub(crate) struct MirrorSession {
     /// Identifies a PostgreSQL database, once it was asked.
     database_id: Option<u32>,
     rename_history: privacy::RenameHistory,
-    /// By table: the marks of its sources' columns.
-    text_comparisons: BTreeMap<String, TextComparisons>,
+    marks: text_comparisons::ColumnMarks,
     linked_columns: numbers::LinkedColumns,
 }
 
@@ -114,7 +112,7 @@ impl MirrorSession {
             findings: Default::default(),
             prepared: BTreeMap::new(),
             database_id: None,
-            text_comparisons: BTreeMap::new(),
+            marks: text_comparisons::ColumnMarks::default(),
             linked_columns: numbers::LinkedColumns::default(),
             rename_history: privacy::RenameHistory::default(),
         }

@@ -55,7 +55,7 @@ impl MirrorSession {
 
     async fn prepare_table(&mut self, table: &str, layout: &Layout) -> Result<Prepared> {
         let layout = self.received(table, layout).await?;
-        let layout = self.with_marks(table, layout);
+        let layout = self.marks.add_to(layout, table, self.target(table));
         let layout = self
             .with_decimals(table, layout, &BTreeMap::new(), &[])
             .await?;
@@ -65,7 +65,7 @@ impl MirrorSession {
                 Some(spec) => (spec, true, true),
                 None => {
                     let (spec, existed) = target::prepare(self, table, &layout, &followed).await?;
-                    let digest = self.marks_digest(table);
+                    let digest = self.marks.digest(table);
                     self.progress(table).database_mut().marks_digest = digest;
                     // Rows without a key get new ids, so the old ones would go first.
                     (spec, existed, existed && !layout.has_key)
@@ -155,10 +155,8 @@ impl Tables for MirrorSession {
     }
 
     fn note_text_comparisons(&mut self, tables: BTreeMap<String, TextComparisons>) {
-        // Logged and polled tables are noted separately.
-        self.text_comparisons
-            .retain(|table, _| self.session.target(table).is_some());
-        self.text_comparisons.extend(tables);
+        self.marks
+            .update(tables, |table| self.session.target(table).is_some());
     }
 
     fn store_text_comparisons<'a>(&'a mut self, table: &'a str) -> BoxFuture<'a, Result<()>> {

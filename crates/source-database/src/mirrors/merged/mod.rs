@@ -302,7 +302,8 @@ impl MirrorSession {
 
     /// Creates the table for a member's copy, or gives it the member's columns.
     pub(super) async fn prepare_member(&mut self, table: &str, source: &str) -> Result<Prepared> {
-        let union = self.with_marks(table, self.members(table)?.1.clone());
+        let union = self.members(table)?.1.clone();
+        let union = self.marks.add_to(union, table, self.target(table));
         let union = self
             .with_decimals(table, union, &BTreeMap::new(), &[])
             .await?;

@@ -139,7 +139,10 @@ impl MirrorSession {
         sources: &BTreeSet<String>,
         erased_tables: &[AnchoredTable],
     ) -> Result<bool> {
-        let catalog = self.recent_catalog(connection).await?;
+        let catalog = self
+            .rename_history
+            .recent_catalog(&self.session.host, connection)
+            .await?;
         let started = self.host.elapsed();
         let source = catalog.spell(copy.source);
         let is_merged = self.is_merged(copy.table);
@@ -155,7 +158,10 @@ impl MirrorSession {
                 let mut verdict = if is_merged && copy.is_empty && sources.contains(&anchor.name) {
                     Kinship::Same
                 } else {
-                    let trail = Box::pin(self.trace(anchor, &catalog, started)).await?;
+                    let tracing =
+                        self.rename_history
+                            .trace(&self.session, anchor, &catalog, started);
+                    let trail = Box::pin(tracing).await?;
                     trail.verdict(&source, erased.shares_columns)
                 };
                 // In a clone, the keys may belong to other people.

@@ -12,9 +12,11 @@ use tidegate_change::{Code, Error, Result};
 use tidegate_engine::embedded::origin::SourceAnchor;
 use tidegate_mysql::{Bookmark, Connection, History, Renaming, Stream, identifier};
 use tidegate_privacy::identity::trail::{Location, Trail};
+use tidegate_stream::host::Host;
+use tidegate_stream::session::Session;
+use tidegate_stream::spec::StreamSpec;
 
 use super::anchors::{Catalog, LogStart};
-use crate::mirrors::MirrorSession;
 
 const KEYS_PER_QUERY: usize = 50_000;
 const EVENTS_PER_SPOOL: usize = 10_000;
@@ -43,71 +45,42 @@ impl RenameHistory {
     pub(crate) fn expire_catalog(&mut self) {
         self.catalog_expiry = Duration::ZERO;
     }
-}
 
-impl MirrorSession {
     pub(super) async fn recent_catalog(
         &mut self,
+        host: &Host,
         connection: &mut Connection,
     ) -> Result<Arc<Catalog>> {
-        let started = self.host.elapsed();
-        if started >= self.rename_history.catalog_expiry {
+        let started = host.elapsed();
+        if started >= self.catalog_expiry {
             let catalog = Catalog::read(connection).await?;
-            let now = self.host.elapsed();
-            let history = &mut self.rename_history;
-            history.catalog_expiry =
+            let now = host.elapsed();
+            self.catalog_expiry =
                 now + REUSE_TIME_MAX.min(now.saturating_sub(started) * REUSE_FACTOR);
-            if *history.catalog != catalog {
-                history.catalog = Arc::new(catalog);
-                history.scans.clear();
+            if *self.catalog != catalog {
+                self.catalog = Arc::new(catalog);
+                self.scans.clear();
             }
         }
-        Ok(Arc::clone(&self.rename_history.catalog))
-    }
-
-    async fn read_renamings(&self, start: Bookmark) -> Result<Renamings> {
-        let address = crate::spec::address(&self.spec)?;
-        let mut connection = Box::pin(Connection::open(&address)).await?;
-        let history = History::read(&mut connection, Some(start.position())).await;
-        connection.close().await;
-        let history = history?;
-        history.check_contains(&start)?;
-        history.check_retains(&start)?;
-        let mut renamings = Vec::new();
-        if start.position() >= history.end() {
-            return Ok(renamings);
-        }
-        let scratch = self.host.scratch()?;
-        // Replicas usually have small ids.
-        let server_id = self.host.sink.options().random.next_u64() as u32 | 1 << 31;
-        let directory = scratch.path().to_owned();
-        let mut stream = Stream::start(
-            &address,
-            server_id,
-            (&history, start),
-            directory,
-            SpoolLimits::new(EVENTS_PER_SPOOL),
-        )
-        .await?;
-        while stream.position < history.end() {
-            stream.ready(Some(history.end())).await;
-            renamings.append(&mut stream.cut().await?.renamings);
-        }
-        Ok(renamings)
+        Ok(Arc::clone(&self.catalog))
     }
 
     /// The statements since a bookmark, if they can be read within `limit` of the check's start.
     async fn renamings_since(
         &mut self,
+        session: &Session,
         bookmark: Bookmark,
         started: Duration,
         limit: Duration,
     ) -> Result<Option<&Renamings>> {
         let key = (bookmark.text(), limit);
-        if !self.rename_history.scans.contains_key(&key) {
-            let remaining = (started + limit).saturating_sub(self.host.elapsed());
-            let scan = Dialect::Mysql.within(remaining, Box::pin(self.read_renamings(bookmark)));
-            let renamings = match self.options.stop.guard(scan).await {
+        if !self.scans.contains_key(&key) {
+            let remaining = (started + limit).saturating_sub(session.host.elapsed());
+            let scan = Dialect::Mysql.within(
+                remaining,
+                Box::pin(read_renamings(&session.host, &session.spec, bookmark)),
+            );
+            let renamings = match session.options.stop.guard(scan).await {
                 Ok(renamings) => Some(renamings),
                 Err(error) if error.code() == Code::Cancelled => return Err(error),
                 Err(error) => {
@@ -115,14 +88,15 @@ impl MirrorSession {
                     None
                 }
             };
-            self.rename_history.scans.insert(key.clone(), renamings);
+            self.scans.insert(key.clone(), renamings);
         }
-        Ok(self.rename_history.scans.get(&key).and_then(Option::as_ref))
+        Ok(self.scans.get(&key).and_then(Option::as_ref))
     }
 
     /// Finds an erased source by InnoDB's id, by the binlog, or else by its name and creation time.
     pub(super) async fn trace(
         &mut self,
+        session: &Session,
         anchor: &SourceAnchor,
         catalog: &Catalog,
         started: Duration,
@@ -140,7 +114,10 @@ impl MirrorSession {
             } else {
                 SCAN_TIME
             };
-            if let Some(renamings) = self.renamings_since(start.bookmark, started, limit).await? {
+            if let Some(renamings) = self
+                .renamings_since(session, start.bookmark, started, limit)
+                .await?
+            {
                 for (position, renaming) in renamings {
                     if *position >= start.position {
                         trail.follow(position.0, renaming, |name| catalog.spell(name));
@@ -154,7 +131,7 @@ impl MirrorSession {
         }
         let identified = catalog
             .name_by_id(anchor, has_whole_log)
-            .filter(|_| anchor.is_on(&self.checkpoint.origin));
+            .filter(|_| anchor.is_on(&session.checkpoint.origin));
         if let Some(current) = identified {
             trail.location = Location::Named(current.clone());
         } else if !is_known {
@@ -162,6 +139,37 @@ impl MirrorSession {
         }
         Ok(trail)
     }
+}
+
+async fn read_renamings(host: &Host, spec: &StreamSpec, start: Bookmark) -> Result<Renamings> {
+    let address = crate::spec::address(spec)?;
+    let mut connection = Box::pin(Connection::open(&address)).await?;
+    let history = History::read(&mut connection, Some(start.position())).await;
+    connection.close().await;
+    let history = history?;
+    history.check_contains(&start)?;
+    history.check_retains(&start)?;
+    let mut renamings = Vec::new();
+    if start.position() >= history.end() {
+        return Ok(renamings);
+    }
+    let scratch = host.scratch()?;
+    // Replicas usually have small ids.
+    let server_id = host.sink.options().random.next_u64() as u32 | 1 << 31;
+    let directory = scratch.path().to_owned();
+    let mut stream = Stream::start(
+        &address,
+        server_id,
+        (&history, start),
+        directory,
+        SpoolLimits::new(EVENTS_PER_SPOOL),
+    )
+    .await?;
+    while stream.position < history.end() {
+        stream.ready(Some(history.end())).await;
+        renamings.append(&mut stream.cut().await?.renamings);
+    }
+    Ok(renamings)
 }
 
 /// Whether a source may have an erased key. Only a key of one integer column is searched.
