@@ -443,7 +443,8 @@ impl<D: Database> Driver<'_, D> {
             }
         }
         if compared.is_some() {
-            self.end_comparison(table);
+            self.repairs
+                .end_comparison(table, self.target.elapsed(), D::HAS_LOG);
         }
 
         // A finished copy, or a comparison of the whole table, withdraws the warnings about differences that it has

@@ -83,6 +83,82 @@ impl Probe {
         };
         [stored].into_iter().chain(moved).collect()
     }
+
+    /// Whether a table or its part of the batch may have a row that refers to these values.
+    async fn may_have_rows(&self, target: &impl Tables, share: &TableShare) -> Result<bool> {
+        let columns = &self.reference.columns;
+        let matcher = Matcher::new(columns, &self.values);
+        for rows in share.changes.iter().flat_map(crate::Staged::batches) {
+            if !matcher.rows_of(&rows?)?.is_empty() {
+                return Ok(true);
+            }
+        }
+        let Some(mut stored) = target.stored_rows(&self.table, columns, None).await? else {
+            return Ok(true);
+        };
+        while let Some(rows) = stored.try_next().await? {
+            if !matcher.rows_of(&rows)?.is_empty() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// The rows that may refer to these values; none if they are too many, or the table lacks a column.
+    async fn candidates(
+        &self,
+        target: &impl Tables,
+        share: &TableShare,
+        layout: &Layout,
+        children: &[(String, Reference)],
+    ) -> Result<Option<Found>> {
+        let matcher = Matcher::new(&self.reference.columns, &self.values);
+        let mut found = Found::new();
+        let mut search = |rows: RecordBatch| {
+            note(
+                &mut found,
+                &rows,
+                &matcher.rows_of(&rows)?,
+                layout,
+                children,
+            )
+            .map(|()| found.len() <= VALUES_MAX)
+        };
+        let corrections = share.chunk.iter().flat_map(|chunk| &chunk.files);
+        for rows in share
+            .changes
+            .iter()
+            .chain(corrections)
+            .flat_map(crate::Staged::batches)
+        {
+            if !search(rows?)? {
+                return Ok(None);
+            }
+        }
+        if !self.is_repeat {
+            let referred = children
+                .iter()
+                .flat_map(|(_, reference)| &reference.parent_columns);
+            let columns: BTreeSet<String> = referred
+                .chain(&self.reference.columns)
+                .cloned()
+                .chain(layout.keys())
+                .collect();
+            let (columns, ranges) = (Vec::from_iter(columns), matcher.ranges(layout));
+            let Some(mut stored) = target
+                .stored_rows(&self.table, &columns, ranges.as_ref())
+                .await?
+            else {
+                return Ok(None);
+            };
+            while let Some(rows) = stored.try_next().await? {
+                if !search(rows)? {
+                    return Ok(None);
+                }
+            }
+        }
+        Ok(Some(found))
+    }
 }
 
 impl Cascades {
@@ -112,6 +188,121 @@ impl Cascades {
         self.recent.retain(|(_, probe)| probe.table != table);
         self.blind_until.remove(table);
     }
+
+    /// Begins the work for a batch, with the probes of its changes and those that must be repeated.
+    fn first_probes<T>(
+        &mut self,
+        mirrors: &BTreeMap<String, Mirror<T>>,
+        span: Span,
+        shares: &mut BTreeMap<String, TableShare>,
+    ) -> Round {
+        let mut round = Round::default();
+        self.recent.retain(|(until, probe)| {
+            let mirror = mirrors.get(&probe.table);
+            mirror.is_some_and(|mirror| {
+                *until > span.start.min(mirror.next) || mirror.comparing.is_some()
+            })
+        });
+        if self
+            .recent
+            .iter()
+            .map(|(_, probe)| probe.values.len())
+            .sum::<usize>()
+            > VALUES_MAX
+        {
+            round
+                .doubted
+                .extend(self.recent.drain(..).map(|(_, probe)| probe.table));
+        }
+        let mut repeats = BTreeMap::<_, Probe>::new();
+        for (until, probe) in &self.recent {
+            let has_events = |share: &TableShare| {
+                share.chunk.is_some() || (share.changes.is_some() && *until > span.start)
+            };
+            if shares.get(&probe.table).is_some_and(has_events) {
+                let repeat = repeats.entry((&probe.table, &probe.reference.columns));
+                let repeat = repeat.or_insert_with(|| Probe {
+                    is_repeat: true,
+                    ..probe.clone()
+                });
+                repeat.values.extend(probe.values.iter().cloned());
+            }
+        }
+        round.probes.extend(repeats.into_values());
+        for (table, share) in shares {
+            round
+                .doubted
+                .extend(share.parents.is_unknown.then(|| table.clone()));
+            for (reference, values) in std::mem::take(&mut share.parents.values) {
+                round
+                    .seen
+                    .entry((table.clone(), reference.columns.clone()))
+                    .or_default()
+                    .extend(values.iter().cloned());
+                round.probes.push_back(Probe {
+                    table: table.clone(),
+                    reference,
+                    values,
+                    is_repeat: false,
+                });
+            }
+        }
+        round
+    }
+
+    /// Adds the tables whose parents changed without a trace, and may not have named all their changed rows.
+    fn spread_doubt<T>(
+        &self,
+        mirrors: &BTreeMap<String, Mirror<T>>,
+        sources: &BTreeMap<String, impl SourceTable>,
+        span: Span,
+        shares: &BTreeMap<String, TableShare>,
+        doubted: &mut BTreeSet<String>,
+    ) {
+        let names: BTreeMap<&String, String> = sources
+            .iter()
+            .filter(|(table, _)| shares.contains_key(*table))
+            .map(|(table, source)| (table, source.name()))
+            .collect();
+        let mut count = None;
+        while count.replace(doubted.len()) != Some(doubted.len()) {
+            for (child, share) in shares {
+                let is_reliable = |table: &String| {
+                    let positions = mirrors.get(table).zip(mirrors.get(child));
+                    let is_blind = self
+                        .blind_until
+                        .get(table)
+                        .is_some_and(|until| *until > span.start);
+                    let is_level = positions.is_some_and(|(parent, child)| {
+                        !parent.is_copying() && !parent.is_in_doubt() && parent.next <= child.next
+                    });
+                    shares.contains_key(table) && is_level && !is_blind && !doubted.contains(table)
+                };
+                let has_reliable = |parent: &String| {
+                    names
+                        .iter()
+                        .any(|(table, name)| name == parent && is_reliable(table))
+                };
+                if !share.parents.indirect.iter().all(has_reliable) {
+                    doubted.insert(child.clone());
+                }
+            }
+        }
+    }
+}
+
+/// The tables that refer to a source, each with its foreign key.
+fn children_of(
+    sources: &BTreeMap<String, impl SourceTable>,
+    source: &str,
+) -> Vec<(String, Reference)> {
+    let all = sources.iter().flat_map(|(table, own)| {
+        own.references()
+            .into_iter()
+            .map(|reference| (table.clone(), reference))
+    });
+    all.filter(|(_, reference)| reference.parent == source)
+        .collect()
 }
 
 /// Adds the chosen rows of a batch.
@@ -146,7 +337,8 @@ impl<D: Database> Driver<'_, D> {
         span: Span,
         shares: &mut BTreeMap<String, TableShare>,
     ) -> Result<()> {
-        let mut round = self.first_probes(span, shares);
+        let mirrors = &D::capture(self.target).tables;
+        let mut round = self.cascades.first_probes(mirrors, span, shares);
         let is_indirect = shares
             .values()
             .any(|share| !share.parents.indirect.is_empty());
@@ -189,7 +381,13 @@ impl<D: Database> Driver<'_, D> {
             let done = round.done.drain(..).map(|probe| (until, probe));
             self.cascades.recent.extend(done);
         }
-        self.spread_doubt(span, shares, &mut round.doubted);
+        self.cascades.spread_doubt(
+            self.mirrors(),
+            &self.sources,
+            span,
+            shares,
+            &mut round.doubted,
+        );
         round.doubted.retain(|table| shares.contains_key(table));
         for table in &round.doubted {
             self.doubt_cascade(table, span.end).await?;
@@ -199,73 +397,6 @@ impl<D: Database> Driver<'_, D> {
             true => Ok(()),
             false => self.target.save().await,
         }
-    }
-
-    fn first_probes(&mut self, span: Span, shares: &mut BTreeMap<String, TableShare>) -> Round {
-        let (mirrors, mut round) = (&D::capture(self.target).tables, Round::default());
-        self.cascades.recent.retain(|(until, probe)| {
-            let mirror = mirrors.get(&probe.table);
-            mirror.is_some_and(|mirror| {
-                *until > span.start.min(mirror.next) || mirror.comparing.is_some()
-            })
-        });
-        if self
-            .cascades
-            .recent
-            .iter()
-            .map(|(_, probe)| probe.values.len())
-            .sum::<usize>()
-            > VALUES_MAX
-        {
-            round
-                .doubted
-                .extend(self.cascades.recent.drain(..).map(|(_, probe)| probe.table));
-        }
-        let mut repeats = BTreeMap::<_, Probe>::new();
-        for (until, probe) in &self.cascades.recent {
-            let has_events = |share: &TableShare| {
-                share.chunk.is_some() || (share.changes.is_some() && *until > span.start)
-            };
-            if shares.get(&probe.table).is_some_and(has_events) {
-                let repeat = repeats.entry((&probe.table, &probe.reference.columns));
-                let repeat = repeat.or_insert_with(|| Probe {
-                    is_repeat: true,
-                    ..probe.clone()
-                });
-                repeat.values.extend(probe.values.iter().cloned());
-            }
-        }
-        round.probes.extend(repeats.into_values());
-        for (table, share) in shares {
-            round
-                .doubted
-                .extend(share.parents.is_unknown.then(|| table.clone()));
-            for (reference, values) in std::mem::take(&mut share.parents.values) {
-                round
-                    .seen
-                    .entry((table.clone(), reference.columns.clone()))
-                    .or_default()
-                    .extend(values.iter().cloned());
-                round.probes.push_back(Probe {
-                    table: table.clone(),
-                    reference,
-                    values,
-                    is_repeat: false,
-                });
-            }
-        }
-        round
-    }
-
-    /// The tables that refer to a source, each with its foreign key.
-    fn children_of(&self, source: &str) -> Vec<(String, Reference)> {
-        let all = self.sources.iter().flat_map(|(table, own)| {
-            own.references()
-                .into_iter()
-                .map(|reference| (table.clone(), reference))
-        });
-        all.filter(|(_, reference)| reference.parent == source)
-            .collect()
     }
 
     /// Corrects the rows of a probe, or else decides whether a comparison can.
@@ -294,31 +425,11 @@ impl<D: Database> Driver<'_, D> {
 
         let code = WarningCode::CascadeNotLogged;
         if self.target.accepts_missed_changes(&table, code).await?
-            || !self.may_have_rows(&probe, share).await?
+            || !probe.may_have_rows(&*self.target, share).await?
         {
             return Ok(ProbeOutcome::Unaffected);
         }
         Ok(ProbeOutcome::Missed)
-    }
-
-    /// Whether a table or its part of the batch may have a row that refers to a probe's values.
-    async fn may_have_rows(&self, probe: &Probe, share: &TableShare) -> Result<bool> {
-        let columns = &probe.reference.columns;
-        let matcher = Matcher::new(columns, &probe.values);
-        for rows in share.changes.iter().flat_map(crate::Staged::batches) {
-            if !matcher.rows_of(&rows?)?.is_empty() {
-                return Ok(true);
-            }
-        }
-        let Some(mut stored) = self.target.stored_rows(&probe.table, columns, None).await? else {
-            return Ok(true);
-        };
-        while let Some(rows) = stored.try_next().await? {
-            if !matcher.rows_of(&rows)?.is_empty() {
-                return Ok(true);
-            }
-        }
-        Ok(false)
     }
 
     /// Reads the rows of a probe from the database. Returns false if they cannot be found.
@@ -348,8 +459,11 @@ impl<D: Database> Driver<'_, D> {
         {
             return Ok(false);
         }
-        let children = self.children_of(&layout.source);
-        let Some(mut found) = self.candidates(&probe, share, &layout, &children).await? else {
+        let children = children_of(&self.sources, &layout.source);
+        let Some(mut found) = probe
+            .candidates(&*self.target, share, &layout, &children)
+            .await?
+        else {
             return Ok(false);
         };
         if probe.is_repeat && found.is_empty() {
@@ -397,103 +511,6 @@ impl<D: Database> Driver<'_, D> {
         Ok(true)
     }
 
-    /// The rows that may refer to a probe's values; none if they are too many, or the table lacks a column.
-    async fn candidates(
-        &self,
-        probe: &Probe,
-        share: &TableShare,
-        layout: &Layout,
-        children: &[(String, Reference)],
-    ) -> Result<Option<Found>> {
-        let matcher = Matcher::new(&probe.reference.columns, &probe.values);
-        let mut found = Found::new();
-        let mut search = |rows: RecordBatch| {
-            note(
-                &mut found,
-                &rows,
-                &matcher.rows_of(&rows)?,
-                layout,
-                children,
-            )
-            .map(|()| found.len() <= VALUES_MAX)
-        };
-        let corrections = share.chunk.iter().flat_map(|chunk| &chunk.files);
-        for rows in share
-            .changes
-            .iter()
-            .chain(corrections)
-            .flat_map(crate::Staged::batches)
-        {
-            if !search(rows?)? {
-                return Ok(None);
-            }
-        }
-        if !probe.is_repeat {
-            let referred = children
-                .iter()
-                .flat_map(|(_, reference)| &reference.parent_columns);
-            let columns: BTreeSet<String> = referred
-                .chain(&probe.reference.columns)
-                .cloned()
-                .chain(layout.keys())
-                .collect();
-            let (columns, ranges) = (Vec::from_iter(columns), matcher.ranges(layout));
-            let Some(mut stored) = self
-                .target
-                .stored_rows(&probe.table, &columns, ranges.as_ref())
-                .await?
-            else {
-                return Ok(None);
-            };
-            while let Some(rows) = stored.try_next().await? {
-                if !search(rows)? {
-                    return Ok(None);
-                }
-            }
-        }
-        Ok(Some(found))
-    }
-
-    /// Adds the tables whose parents changed without a trace, and may not have named all their changed rows.
-    fn spread_doubt(
-        &self,
-        span: Span,
-        shares: &BTreeMap<String, TableShare>,
-        doubted: &mut BTreeSet<String>,
-    ) {
-        let names: BTreeMap<&String, String> = self
-            .sources
-            .iter()
-            .filter(|(table, _)| shares.contains_key(*table))
-            .map(|(table, source)| (table, source.name()))
-            .collect();
-        let mut count = None;
-        while count.replace(doubted.len()) != Some(doubted.len()) {
-            for (child, share) in shares {
-                let is_reliable = |table: &String| {
-                    let positions = self.mirrors().get(table).zip(self.mirrors().get(child));
-                    let is_blind = self
-                        .cascades
-                        .blind_until
-                        .get(table)
-                        .is_some_and(|until| *until > span.start);
-                    let is_level = positions.is_some_and(|(parent, child)| {
-                        !parent.is_copying() && !parent.is_in_doubt() && parent.next <= child.next
-                    });
-                    shares.contains_key(table) && is_level && !is_blind && !doubted.contains(table)
-                };
-                let has_reliable = |parent: &String| {
-                    names
-                        .iter()
-                        .any(|(table, name)| name == parent && is_reliable(table))
-                };
-                if !share.parents.indirect.iter().all(has_reliable) {
-                    doubted.insert(child.clone());
-                }
-            }
-        }
-    }
-
     /// Has a table compared whose rows a foreign key may have changed, and the tables that refer to those rows.
     pub(super) async fn doubt_descendants(&mut self, table: &str) -> Result<()> {
         let until = self.database.mark().await?;
@@ -502,7 +519,7 @@ impl<D: Database> Driver<'_, D> {
             let source = self.sources.get(&table).map(SourceTable::name);
             if let Some(source) = source.filter(|_| seen.insert(table.clone())) {
                 waiting.extend(
-                    self.children_of(&source)
+                    children_of(&self.sources, &source)
                         .into_iter()
                         .map(|(child, _)| child),
                 );

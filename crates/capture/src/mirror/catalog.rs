@@ -17,7 +17,8 @@ impl<D: Database> Driver<'_, D> {
         Box::pin(self.route(tables)).await?;
         self.note_text_comparisons();
         self.untidy = Box::pin(self.describe_members()).await;
-        self.index_sources();
+        self.lookup
+            .index(&self.sources, D::capture_mut(self.target));
         for table in Vec::from_iter(self.capture().iter().map(|(table, _)| table.clone())) {
             // Its table has begun or ceased to merge sources.
             if !D::feeds(self.target, &table) {

@@ -297,8 +297,8 @@ impl<'a, D: Database> Driver<'a, D> {
         }
 
         // The checkpoint advances in memory. `end_batch` saves it after the tables have committed.
-        self.wake_touched();
-        let capture = self.capture_mut();
+        let capture = D::capture_mut(self.target);
+        self.lookup.wake_touched(self.database.touched(), capture);
         let has_moved = capture.position < Some(span.end);
         capture.position = capture.position.max(Some(span.end));
         self.database.record(self.target).await?;
@@ -533,7 +533,8 @@ impl<'a, D: Database> Driver<'a, D> {
         };
         if let Some(repair) = mirror.comparing.take() {
             mirror.add_repair(repair);
-            self.end_comparison(table);
+            self.repairs
+                .end_comparison(table, self.target.elapsed(), D::HAS_LOG);
         } else if mirror.cannot_resume() {
             self.forget(table);
         }

@@ -3,13 +3,13 @@
 //! An idle table is at the pipeline's position by definition, so it must be woken before that position passes one of
 //! its changes. The tables of a foreign key whose actions are not in the log stay active, because one can change another.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use tidegate_change::Result;
 
 use super::driver::Driver;
-use super::source::{Database, SourceTable, Span};
-use super::state::{Mirror, Phase};
+use super::source::{Database, SourceTable, Span, Tracking};
+use super::state::{Capture, Mirror, Phase};
 use super::target::{Lag, Level, Status};
 
 /// The target tables, as of the last reading of the catalog.
@@ -28,30 +28,46 @@ impl Lookup {
     pub(super) fn tables_of(&self, key: u64) -> &[String] {
         self.by_key.get(&key).map(Vec::as_slice).unwrap_or_default()
     }
-}
 
-impl<D: Database> Driver<'_, D> {
-    /// Rebuilds the lookup from the sources.
-    pub(super) fn index_sources(&mut self) {
-        let references = self.sources.values().flat_map(SourceTable::references);
-        let parents: BTreeSet<_> = references.map(|own| own.parent).collect();
-        let Lookup {
-            by_key, related, ..
-        } = &mut self.lookup;
-        by_key.clear();
-        related.clear();
-        for (table, source) in &self.sources {
-            by_key
+    /// Rebuilds the lookup from the sources, and wakes the tables on either side of a foreign key.
+    pub(super) fn index<L: Clone, T: Tracking>(
+        &mut self,
+        sources: &BTreeMap<String, impl SourceTable>,
+        capture: &mut Capture<L, T>,
+    ) {
+        let references = sources.values().flat_map(SourceTable::references);
+        let parents: BTreeSet<_> = references.map(|reference| reference.parent).collect();
+        self.by_key.clear();
+        self.related.clear();
+
+        for (table, source) in sources {
+            self.by_key
                 .entry(source.log_key())
                 .or_default()
                 .push(table.clone());
             if !source.references().is_empty() || parents.contains(&source.name()) {
-                related.insert(table.clone());
-                D::capture_mut(self.target).wake(table);
+                self.related.insert(table.clone());
+                capture.wake(table);
             }
         }
     }
 
+    /// Wakes the tables that a spool changes. It has the sources with these keys, or else any source.
+    pub(super) fn wake_touched<L: Clone, T: Tracking>(
+        &self,
+        keys: Option<BTreeSet<u64>>,
+        capture: &mut Capture<L, T>,
+    ) {
+        let Some(keys) = keys else {
+            return capture.wake_all();
+        };
+        for table in keys.into_iter().flat_map(|key| self.tables_of(key)) {
+            capture.wake(table);
+        }
+    }
+}
+
+impl<D: Database> Driver<'_, D> {
     /// Whether a span may reflect DDL that the catalog did not show when it was last read.
     pub(super) async fn has_new_ddl(&mut self, span: Span) -> Result<bool> {
         if !span.has_ddl || D::LOGS_STATEMENTS {
@@ -64,21 +80,6 @@ impl<D: Database> Driver<'_, D> {
         match self.database.touched().and_then(tables) {
             Some(tables) => self.have_changed(tables.concat().iter()).await,
             None => Ok(true),
-        }
-    }
-
-    /// Wakes the tables that the latest spool changes.
-    pub(super) fn wake_touched(&mut self) {
-        let capture = D::capture_mut(self.target);
-        let Some(keys) = self.database.touched() else {
-            return capture.wake_all();
-        };
-        for table in keys
-            .iter()
-            .filter_map(|key| self.lookup.by_key.get(key))
-            .flatten()
-        {
-            capture.wake(table);
         }
     }
 

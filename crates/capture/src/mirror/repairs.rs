@@ -52,6 +52,60 @@ fn is_due(last: Option<Compared>, now: Compared, rows: u64, options: Options) ->
         || (options.once && rows <= options.once_rows_max)
 }
 
+/// The ranges to which a comparison can be limited.
+async fn usable_ranges(
+    target: &impl Tables,
+    table: &str,
+    layout: &Layout,
+    scope: Scope,
+) -> Result<Option<Ranges>> {
+    // Without a key, a row that is both read and streamed would be added twice. Only the stream can skip it, and
+    // only for the whole table.
+    match scope {
+        Scope::Ranges(ranges)
+            if ranges.fit(layout)
+                && (layout.has_key || !(ranges.adds_rows || ranges.is_rewritten))
+                && !target.has_transform(table) =>
+        {
+            let columns = [ranges.column.clone()];
+            let stored = target.stored_rows(table, &columns, None).await?;
+            Ok(stored.map(|_| ranges))
+        }
+        _ => Ok(None),
+    }
+}
+
+/// The keys that a table has within some ranges, if they are few. Without an index on the ranges' column, looking
+/// them up costs the source less than scanning the partition that now covers the ranges.
+async fn stored_keys(
+    target: &impl Tables,
+    table: &str,
+    layout: &Layout,
+    ranges: &Ranges,
+) -> Result<Option<RowsWith>> {
+    let keys = layout.keys();
+    let others = keys.iter().filter(|name| **name != ranges.column);
+    let columns = Vec::from_iter([&ranges.column].into_iter().chain(others).cloned());
+    let stored = target.stored_rows(table, &columns, Some(ranges));
+    let Some(mut stored) = stored.await? else {
+        return Ok(None);
+    };
+    let mut values = BTreeSet::new();
+    while let Some(rows) = stored.try_next().await? {
+        let all = Vec::from_iter(0..rows.num_rows());
+        for key in tuples(&rows, &keys, &all)? {
+            match key.filter(|_| values.len() < LOOKUPS_MAX) {
+                Some(key) => values.insert(key),
+                None => return Ok(None),
+            };
+        }
+    }
+    Ok(Some(RowsWith {
+        columns: keys,
+        values,
+    }))
+}
+
 impl Repairs {
     /// Notes that all rows of a table are about to be read.
     pub(super) fn begin_whole(
@@ -64,14 +118,16 @@ impl Repairs {
         self.read.insert(table.to_owned());
         Some(Compared { activity, time_ms })
     }
-}
 
-impl<D: Database> Driver<'_, D> {
     /// Has a comparison that begins now record when it ends.
-    fn timed(&mut self, table: &str, comparer: Comparer) -> Comparer {
-        let clock = self.target.clock();
+    fn timed(
+        &mut self,
+        table: &str,
+        comparer: Comparer,
+        clock: Box<dyn Fn() -> Duration + Send>,
+    ) -> Comparer {
         let ended = Arc::new(OnceLock::new());
-        self.repairs.timers.insert(
+        self.timers.insert(
             table.to_owned(),
             Timer {
                 began: clock(),
@@ -88,9 +144,8 @@ impl<D: Database> Driver<'_, D> {
     }
 
     /// Starts the pause after a comparison that was committed, or has failed.
-    pub(super) fn end_comparison(&mut self, table: &str) {
-        let now = self.target.elapsed();
-        let timer = self.repairs.timers.remove(table);
+    pub(super) fn end_comparison(&mut self, table: &str, now: Duration, has_log: bool) {
+        let timer = self.timers.remove(table);
         let spent = timer.map_or(Duration::ZERO, |timer| {
             timer
                 .ended
@@ -99,16 +154,18 @@ impl<D: Database> Driver<'_, D> {
                 .saturating_sub(timer.began)
         });
         // A polled table may have no other way to get its changes.
-        let pause = if D::HAS_LOG {
+        let pause = if has_log {
             (spent * PAUSE_FACTOR).max(PAUSE_MIN)
         } else {
             spent
         };
         tracing::debug!(table, ?spent, ?pause, "ended a comparison");
-        self.repairs.rests.retain(|_, until| *until > now);
-        self.repairs.rests.insert(table.to_owned(), now + pause);
+        self.rests.retain(|_, until| *until > now);
+        self.rests.insert(table.to_owned(), now + pause);
     }
+}
 
+impl<D: Database> Driver<'_, D> {
     /// Has a table compared if its source may have changed without a trace in the log.
     pub(super) async fn watch_activity(&mut self, table: &str, source: &D::Table) -> Result<()> {
         let (Some(activity), Some(mirror)) = (source.activity(), self.mirrors().get(table)) else {
@@ -250,12 +307,12 @@ impl<D: Database> Driver<'_, D> {
             Scope::Ranges(ranges) if repair.limits.is_some() => {
                 ranges.has_valid_bounds(&layout).then_some(ranges)
             }
-            scope => self.usable_ranges(table, &layout, scope).await?,
+            scope => usable_ranges(&*self.target, table, &layout, scope).await?,
         };
         repair.scope = ranges.clone().map_or(Scope::Whole, Scope::Ranges);
         let filter = match &ranges {
             Some(ranges) if layout.has_key && !ranges.adds_rows && !ranges.is_rewritten => {
-                self.stored_keys(table, &layout, ranges).await?
+                stored_keys(&*self.target, table, &layout, ranges).await?
             }
             _ => None,
         };
@@ -285,7 +342,7 @@ impl<D: Database> Driver<'_, D> {
         }
         tracing::debug!(table, scope = ?repair.scope, start = %mirror.next, "started a comparison");
         mirror.comparing = Some(repair);
-        let comparer = self.timed(table, comparer);
+        let comparer = self.repairs.timed(table, comparer, self.target.clock());
         self.capture_mut().tables.insert(table.to_owned(), mirror);
         self.reads.cancel(table);
         if D::HAS_LOG && profile.keeps_history && layout.has_key {
@@ -295,29 +352,6 @@ impl<D: Database> Driver<'_, D> {
         }
         self.reads.spawn(table, copy, is_exact, Some(comparer));
         Ok(())
-    }
-
-    /// The ranges to which a comparison can be limited.
-    async fn usable_ranges(
-        &self,
-        table: &str,
-        layout: &Layout,
-        scope: Scope,
-    ) -> Result<Option<Ranges>> {
-        // Without a key, a row that is both read and streamed would be added twice. Only the stream can skip it, and
-        // only for the whole table.
-        match scope {
-            Scope::Ranges(ranges)
-                if ranges.fit(layout)
-                    && (layout.has_key || !(ranges.adds_rows || ranges.is_rewritten))
-                    && !self.target.has_transform(table) =>
-            {
-                let columns = [ranges.column.clone()];
-                let stored = self.target.stored_rows(table, &columns, None).await?;
-                Ok(stored.map(|_| ranges))
-            }
-            _ => Ok(None),
-        }
     }
 
     /// Keeps corrections out of a table's history where the stream has changed their rows since.
@@ -352,37 +386,6 @@ impl<D: Database> Driver<'_, D> {
 
     pub(super) fn is_compared(&self, table: &str) -> bool {
         self.mirrors().get(table).map(Mirror::phase) == Some(Phase::Comparing)
-    }
-
-    /// The keys that a table has within some ranges, if they are few. Without an index on the ranges' column, looking
-    /// them up costs the source less than scanning the partition that now covers the ranges.
-    async fn stored_keys(
-        &self,
-        table: &str,
-        layout: &Layout,
-        ranges: &Ranges,
-    ) -> Result<Option<RowsWith>> {
-        let keys = layout.keys();
-        let others = keys.iter().filter(|name| **name != ranges.column);
-        let columns = Vec::from_iter([&ranges.column].into_iter().chain(others).cloned());
-        let stored = self.target.stored_rows(table, &columns, Some(ranges));
-        let Some(mut stored) = stored.await? else {
-            return Ok(None);
-        };
-        let mut values = BTreeSet::new();
-        while let Some(rows) = stored.try_next().await? {
-            let all = Vec::from_iter(0..rows.num_rows());
-            for key in tuples(&rows, &keys, &all)? {
-                match key.filter(|_| values.len() < LOOKUPS_MAX) {
-                    Some(key) => values.insert(key),
-                    None => return Ok(None),
-                };
-            }
-        }
-        Ok(Some(RowsWith {
-            columns: keys,
-            values,
-        }))
     }
 
     /// Has some rows of a table compared once the stream has passed a position, and says why.
