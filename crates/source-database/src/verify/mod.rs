@@ -7,17 +7,21 @@
 //! - `comparer` compares a source table, a range of it or a sample. Every verification goes through it.
 //! - `command` is `pipeline verify`.
 //! - `policy` decides when a running pipeline verifies, `repairs` what it corrects or stops, and `results` what it records.
-//! - `worker` compares in the background, and `schedule` connects it to the pipeline.
+//! - `exchange` is what the pipeline shares with the tasks in the background, and `worker` compares for one of them.
+//! - `passes` and `samples` are those tasks, and `schedule` connects them to the pipeline.
 
 mod budget;
 mod command;
 mod comparer;
 mod database;
+mod exchange;
 mod filtering;
+mod passes;
 mod policy;
 mod ranges;
 mod repairs;
 mod results;
+mod samples;
 mod schedule;
 mod selection;
 mod worker;

@@ -15,10 +15,13 @@ use tidegate_stream::spec::Target;
 use tokio::sync::Notify;
 use tokio::task::{JoinError, JoinSet};
 
+use super::exchange::{Exchange, Running, mirror_name};
+use super::passes::PassTask;
 use super::policy::Policy;
 use super::repairs::PassEffect;
 use super::results::{PassStage, Update, UpdateKind};
-use super::worker::{Exchange, Running, mirror_name};
+use super::samples;
+use super::worker::Worker;
 use crate::progress::{self, HasDatabase, HasDatabaseTable};
 
 const RESTART_DELAY: Duration = Duration::from_secs(60);
@@ -27,6 +30,19 @@ pub(crate) struct Schedule {
     running: Arc<Running>,
     /// Empty until the first step. Dropping it stops the verification.
     task: JoinSet<Result<()>>,
+}
+
+/// Verifies until the future is dropped, or until the time of a single run is up.
+async fn verify(running: &Running) -> Result<()> {
+    let scratch = running.host.scratch()?;
+    let passes = PassTask::new(Worker::new(running, scratch.path())?);
+    if running.policy.is_single_run {
+        Box::pin(passes.run_once()).await;
+        return Ok(());
+    }
+    let samples = samples::run(Worker::new(running, scratch.path())?);
+    futures::future::join(Box::pin(passes.run()), Box::pin(samples)).await;
+    Ok(())
 }
 
 impl Schedule {
@@ -116,7 +132,7 @@ impl Schedule {
             return Ok(false);
         } else {
             self.task
-                .spawn(async move { running.verify().await }.boxed());
+                .spawn(async move { verify(&running).await }.boxed());
         }
 
         tokio::select! {
@@ -139,7 +155,7 @@ impl Schedule {
             let running = Arc::clone(&self.running);
             let verifying = async move {
                 sleep(delay).await;
-                running.verify().await
+                verify(&running).await
             };
             self.task.spawn(verifying.boxed());
         }
