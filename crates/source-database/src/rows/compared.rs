@@ -1,32 +1,40 @@
-//! Which columns of a table are compared with its source, and whether it can be compared at all.
+//! Prepares the rows of a table and of its source for a comparison, and decides whether a table can be compared at all.
+//!
+//! Verifications and repairs prepare both sides alike, so that a repair corrects exactly what a verification finds.
 
 use std::sync::Arc;
 
-use arrow::datatypes::DataType;
+use arrow::array::RecordBatch;
+use arrow::datatypes::{DataType, SchemaRef};
 use futures::StreamExt;
-use tidegate_apply::Masks;
-use tidegate_capture::Layout;
+use tidegate_apply::{Guard, Masks, load_masks};
+use tidegate_capture::{Layout, Staged};
+use tidegate_change::quoting::quote_text;
 use tidegate_change::spec::{
-    OnInvalid, OnTruncate, OnUnrepresentable, OnViolation, ResolvedSpec, ScdType, TableMode,
+    OnInvalid, OnTruncate, OnUnrepresentable, OnViolation, ResolvedSpec, SOURCE_TABLE, ScdType,
+    TableMode,
 };
 use tidegate_change::{Code, Error, Result, TableSpec, numbers};
-use tidegate_query::Rows;
+use tidegate_query::compare::{Join, live_filter};
+use tidegate_query::{QueryMemory, Rows};
 use tidegate_stream::spec::Target;
 
-use super::ComparedNumbers;
+use super::{ComparedNumbers, events};
 
-/// The stored columns that come from the source, keys first.
-#[derive(Debug, Default)]
-pub(crate) struct Columns {
+/// The columns that a table and its source have in common, and how their values become comparable.
+pub(crate) struct ComparedSides {
+    /// The source's names of the compared columns, keys first.
     pub(crate) source: Vec<String>,
     /// Their names in the table.
     pub(crate) stored: Vec<String>,
     /// The number of key columns; zero if the rows are a multiset.
     pub(crate) keys: usize,
-    pub(crate) numbers: ComparedNumbers,
+    pub(crate) masks: Option<Masks>,
+    numbers: ComparedNumbers,
+    events: SchemaRef,
 }
 
-impl Columns {
+impl ComparedSides {
     pub(crate) fn of(resolved: &ResolvedSpec, source: &Layout) -> Result<Self> {
         let (spec, stored) = (&resolved.spec, resolved.layout()?.columns);
         let has_key = source.has_key && spec.mode != TableMode::Append;
@@ -35,7 +43,11 @@ impl Columns {
             .filter(|at| !source.key_positions.contains(at) || (source.has_key && !has_key));
         let mut columns = Self {
             keys: keys.clone().count(),
-            ..Self::default()
+            source: Vec::new(),
+            stored: Vec::new(),
+            masks: load_masks(resolved)?,
+            numbers: ComparedNumbers::default(),
+            events: events::schema(source),
         };
         for field in keys.chain(others).filter_map(|at| source.fields.get(at)) {
             let name = spec
@@ -66,21 +78,75 @@ impl Columns {
         Ok(columns)
     }
 
-    /// Gives the numbers in rows with these columns, or with the first of them, the same types on both sides.
-    pub(crate) fn comparable(&self, rows: Rows) -> Rows {
+    /// The number of columns that identify a row: its key, or else all.
+    pub(crate) fn width(&self) -> usize {
+        if self.keys == 0 {
+            self.stored.len()
+        } else {
+            self.keys
+        }
+    }
+
+    /// Reads some columns of the source's events, and applies the table's masks. The compared columns must come first.
+    ///
+    /// A guard fails on a row in which a new column repeats a hidden text. A batch cannot see that in masked rows.
+    pub(crate) fn source_rows(
+        &self,
+        files: Arc<Vec<Staged>>,
+        columns: &[String],
+        guard: Option<Guard>,
+    ) -> Result<Rows> {
+        let rows = Rows::new(Arc::clone(&self.events), events::read_all(files)).select(columns)?;
+        let masks = self.masks.clone();
+        let prepare = move |batch: Result<RecordBatch>| {
+            let batch = batch?;
+            if let Some(guard) = &guard {
+                guard.check(&batch)?;
+            }
+            match &masks {
+                Some(masks) => masks.apply(&batch),
+                None => Ok(batch),
+            }
+        };
+        Ok(Rows::new(
+            Arc::clone(rows.schema()),
+            rows.into_stream().map(prepare),
+        ))
+    }
+
+    /// Converts the numbers of either side to text, which is how events carry them.
+    pub(crate) fn with_event_types(&self, rows: Rows) -> Rows {
+        self.numbers.to_text(rows)
+    }
+
+    /// Converts the numbers of either side to text, but gives keys the table's types, in which erased keys are hashed.
+    pub(crate) fn with_stored_keys(&self, rows: Rows) -> Rows {
         self.numbers.with_stored_keys(rows, self.keys)
+    }
+
+    /// Returns the join of both sides, which lists no differences.
+    pub(crate) fn join(&self, memory: &QueryMemory) -> Join {
+        Join {
+            keys: self.keys,
+            columns: self.source.len(),
+            memory: memory.clone(),
+            ..Join::default()
+        }
     }
 }
 
-/// The source's rows with the table's masks.
-pub(crate) fn masked(rows: Rows, masks: Option<&Masks>) -> Rows {
-    let Some(masks) = masks.cloned() else {
-        return rows;
-    };
-    Rows::new(
-        Arc::clone(rows.schema()),
-        rows.into_stream().map(move |batch| masks.apply(&batch?)),
-    )
+/// The condition for a table's live rows, or for those of one of its sources, that also meet another condition.
+pub(crate) fn row_filter(
+    resolved: &ResolvedSpec,
+    source: Option<&str>,
+    within: Option<String>,
+) -> Result<Option<String>> {
+    let of_source = source.map(|name| format!("{SOURCE_TABLE} = {}", quote_text(name)));
+    let conditions = live_filter(resolved)?
+        .into_iter()
+        .chain(of_source)
+        .chain(within);
+    Ok(conditions.reduce(|earlier, next| format!("({earlier}) AND ({next})")))
 }
 
 /// The setting by which a table differs from its source on purpose.

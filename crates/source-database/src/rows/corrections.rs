@@ -8,14 +8,15 @@ use arrow::array::{
 use arrow::compute::cast;
 use arrow::datatypes::{Field, SchemaRef};
 use futures::{StreamExt, TryStreamExt};
+use tidegate_apply::Guard;
 use tidegate_capture::{CopyPlan, Layout, Ranges, Staged, StagedWriter};
 use tidegate_change::numbers::has_decimals;
 use tidegate_change::quoting::{quote_name, quote_text};
 use tidegate_change::source::SourceOperation;
-use tidegate_change::spec::{ResolvedSpec, SOURCE_TABLE};
+use tidegate_change::spec::ResolvedSpec;
 use tidegate_change::{Code, Error, Result, TableSpec, capture, types};
 use tidegate_delta::{TableRoot, TableSnapshot};
-use tidegate_query::compare::{Comparison, Correction, Join, live_filter};
+use tidegate_query::compare::{Comparison, Correction, Join};
 use tidegate_query::{QueryMemory, ReadOptions, Rows};
 use tidegate_stream::host::Host;
 use tidegate_stream::session::Session;
@@ -23,7 +24,7 @@ use tidegate_stream::staging::failed;
 
 use super::events;
 use super::renamed;
-use super::{Columns, ComparedNumbers, explain_duplicate};
+use super::{ComparedNumbers, ComparedSides, explain_duplicate, row_filter};
 
 /// The latest version of a table.
 #[derive(Clone)]
@@ -69,13 +70,6 @@ pub(crate) fn removed_rows(has_key: bool, extra: u64, missing: u64) -> u64 {
     }
 }
 
-/// The condition for a table's live rows, or for those of one of its sources.
-pub(crate) fn row_filter(resolved: &ResolvedSpec, source: Option<&str>) -> Result<Option<String>> {
-    let own = source.map(|name| format!("{SOURCE_TABLE} = {}", quote_text(name)));
-    let conditions = live_filter(resolved)?.into_iter().chain(own);
-    Ok(conditions.reduce(|live, own| format!("({live}) AND {own}")))
-}
-
 impl Stored {
     pub(crate) async fn open(host: &Host, table: &str) -> Result<Self> {
         let (snapshot, _) = host.sink.latest(table).await?;
@@ -102,7 +96,7 @@ impl Stored {
 
     /// The number of its live rows. Only a table with history or soft deletes is read for that.
     pub(crate) async fn count(&self) -> Result<u64> {
-        if row_filter(&self.resolved, self.source.as_deref())?.is_none() {
+        if row_filter(&self.resolved, self.source.as_deref(), None)?.is_none() {
             let files = self.snapshot.files.iter();
             return files
                 .map(|file| Ok(file.num_records()?.saturating_sub(file.deleted_count())))
@@ -125,14 +119,9 @@ impl Stored {
             };
             ranges.condition(&quote_name(name), literal)
         });
-        let conditions = row_filter(&self.resolved, self.source.as_deref())?;
-        let conditions = conditions.into_iter().chain(within);
-        let conditions: Vec<_> = conditions
-            .map(|condition| format!("({condition})"))
-            .collect();
         let options = ReadOptions {
             columns: Some(columns),
-            filter: (!conditions.is_empty()).then(|| conditions.join(" AND ")),
+            filter: row_filter(&self.resolved, self.source.as_deref(), within)?,
             ..ReadOptions::default()
         };
         tidegate_query::read(&self.root, &self.snapshot, &options)
@@ -167,23 +156,11 @@ impl Corrector {
     /// The corrections for the source's rows, and their counts.
     pub(crate) async fn run(&self, files: Vec<Staged>) -> Result<(Vec<Staged>, Comparison)> {
         let (layout, ranges) = (&self.layout, self.plan.ranges.as_ref());
-        let (columns, schema) = (
-            Columns::of(&self.stored.resolved, layout)?,
-            events::schema(layout),
-        );
-        let mut upserts = StagedWriter::derived_from(&files, &self.plan.directory);
-        // The events keep their other columns, after those that are compared.
-        let others = schema.fields().iter().map(|field| field.name());
-        let others = others.filter(|name| !columns.source.contains(name));
-        let names: Vec<String> = columns.source.iter().chain(others).cloned().collect();
-        let source =
-            Rows::new(Arc::clone(&schema), events::read_all(Arc::new(files))).select(&names)?;
-        let masks = tidegate_apply::load_masks(&self.stored.resolved)?;
-        if let Some(ranges) = ranges.filter(|own| {
-            masks
-                .as_ref()
-                .is_some_and(|masks| masks.get(&own.column).is_some())
-        }) {
+        let sides = ComparedSides::of(&self.stored.resolved, layout)?;
+        let masks = sides.masks.as_ref();
+        let is_masked =
+            |ranges: &&Ranges| masks.is_some_and(|masks| masks.get(&ranges.column).is_some());
+        if let Some(ranges) = ranges.filter(is_masked) {
             let message = format!(
                 "mask: column {} is needed to find the rows that a foreign key changed",
                 ranges.column
@@ -191,29 +168,29 @@ impl Corrector {
             return Err(Error::new(Code::InvalidSpec, message)
                 .with_hint("do not mask a column that references another table"));
         }
-        let source = super::masked(guarded(source, &self.stored.resolved), masks.as_ref());
+
+        let schema = events::schema(layout);
+        let mut upserts = StagedWriter::derived_from(&files, &self.plan.directory);
+        // The events keep their other columns, after those that are compared.
+        let others = schema.fields().iter().map(|field| field.name());
+        let others = others.filter(|name| !sides.source.contains(name));
+        let names: Vec<String> = sides.source.iter().chain(others).cloned().collect();
+        let guard = Guard::of(&self.stored.resolved);
+        let mut source = sides.source_rows(Arc::new(files), &names, guard)?;
         // Without stored rows nothing is compared, so the source's numbers keep their spelling.
-        let source = if self.stored.snapshot.files.is_empty() {
-            source
-        } else {
-            columns.numbers.to_text(source)
-        };
-        let (mut stored, compared) = (columns.stored, columns.source.len());
+        if !self.stored.snapshot.files.is_empty() {
+            source = sides.with_event_types(source);
+        }
         // Deletes need the row ids of a table without a key.
-        stored.extend(self.spec().keys.iter().filter(|_| !layout.has_key).cloned());
-        let [stored, source] = [
-            columns.numbers.to_text(self.stored.rows(stored, ranges)?),
-            source,
-        ]
-        .map(|rows| within(rows, ranges, &names));
-        let join = Join {
-            keys: columns.keys,
-            columns: compared,
-            memory: self.memory.clone(),
-            ..Join::default()
-        };
+        let row_ids = self.spec().keys.iter().filter(|_| !layout.has_key);
+        let columns = sides.stored.iter().chain(row_ids).cloned().collect();
+        let stored = sides.with_event_types(self.stored.rows(columns, ranges)?);
+        let [stored, source] = [stored, source].map(|rows| within(rows, ranges, &names));
+
+        let join = sides.join(&self.memory);
+        let compared = sides.source.len();
         let keys = if layout.has_key {
-            0..columns.keys
+            0..sides.keys
         } else {
             compared..compared + layout.key_positions.len()
         };
@@ -221,7 +198,7 @@ impl Corrector {
         let mut correct = |correction| match correction {
             // Only the stream adds rows to a range of a table without a key.
             Correction::Upsert(_) if ranges.is_some() && !layout.has_key => Ok(()),
-            Correction::Upsert(rows) => match &masks {
+            Correction::Upsert(rows) => match masks {
                 Some(masks) => upserts.write(&masks.mark(&rows)?),
                 None => upserts.write(&rows),
             },
@@ -347,18 +324,6 @@ impl Corrector {
         let columns = schema.fields().iter().enumerate().map(column).collect();
         RecordBatch::try_new(Arc::clone(schema), columns).map_err(failed)
     }
-}
-
-/// Fails on a row in which a new column repeats a hidden text. A batch cannot see that in rows that are masked already.
-fn guarded(rows: Rows, resolved: &ResolvedSpec) -> Rows {
-    let Some(guard) = tidegate_apply::Guard::of(resolved) else {
-        return rows;
-    };
-    let check = move |batch: Result<RecordBatch>| {
-        let batch = batch?;
-        guard.check(&batch).map(|()| batch)
-    };
-    Rows::new(Arc::clone(rows.schema()), rows.into_stream().map(check))
 }
 
 /// One filter for both sides, so that they agree on every value. `names` are the source's names of the columns.

@@ -5,7 +5,7 @@
 //! - `copied_columns` finds the columns that a transform passes on.
 //! - `union` decides the columns of a merged table, and `member_events` converts the events of one of its sources.
 //! - `numbers` counts the digits of the numbers that travel as text, and compares them with stored decimals.
-//! - `compared` decides what can be compared with the source, and `corrections` turns differences into events.
+//! - `compared` prepares both sides of a comparison with the source, and `corrections` turns differences into events.
 
 mod compared;
 mod copied_columns;
@@ -20,9 +20,11 @@ mod transform;
 mod transform_numbers;
 pub(crate) mod union;
 
-pub(crate) use compared::{Columns, change_filter_of, explain_duplicate, filter_of, masked};
+pub(crate) use compared::{
+    ComparedSides, change_filter_of, explain_duplicate, filter_of, row_filter,
+};
 pub(crate) use copied_columns::copied_columns;
-pub(crate) use corrections::{Corrector, Stored, check_deletes, removed_rows, row_filter};
+pub(crate) use corrections::{Corrector, Stored, check_deletes, removed_rows};
 pub(crate) use filter::{Evaluator, RowFilter, WhereClause, filter_types};
 pub(crate) use generated::GeneratedPolicy;
 pub(crate) use member_events::MemberEvents;

@@ -17,7 +17,6 @@ use std::time::Duration;
 use async_trait::async_trait;
 use serde_json::Value;
 use tidegate_apply::erasure::ErasedKeys;
-use tidegate_apply::{Masks, load_masks};
 use tidegate_capture::{CopyPlan, Layout, Lsn, Staged};
 use tidegate_change::spec::{OnTruncate, ResolvedSpec};
 use tidegate_change::{Code, Error, Result, json};
@@ -34,8 +33,8 @@ use super::ranges::{KeyRange, column_ranges};
 use super::selection::{counted, text_bounds, with_keys_of, without_erased};
 use crate::progress::verification::{Counts, KeyInterval};
 use crate::rows::{
-    Columns, GeneratedPolicy, MemberEvents, Relation, change_filter_of, events, explain_duplicate,
-    filter_of, masked, renamed, row_filter,
+    ComparedSides, GeneratedPolicy, MemberEvents, Relation, change_filter_of, explain_duplicate,
+    filter_of, renamed, row_filter,
 };
 
 const ROUNDS: usize = 3;
@@ -155,29 +154,16 @@ struct Subject {
 /// The source's rows of one round, and how they map to the table.
 struct Export {
     files: Arc<Vec<Staged>>,
-    layout: Layout,
-    columns: Columns,
-    masks: Option<Masks>,
+    sides: ComparedSides,
     stored_condition: Option<String>,
 }
 
 impl Export {
     fn rows(&self) -> Result<Rows> {
-        let rows = Rows::new(
-            events::schema(&self.layout),
-            events::read_all(Arc::clone(&self.files)),
-        );
-        let rows = masked(rows.select(&self.columns.source)?, self.masks.as_ref());
-        Ok(self.columns.comparable(rows))
-    }
-
-    /// The number of columns that identify a row: its key, or else all.
-    fn width(&self) -> usize {
-        if self.columns.keys == 0 {
-            self.columns.stored.len()
-        } else {
-            self.columns.keys
-        }
+        let sides = &self.sides;
+        // A verification stores no rows, so it needs no privacy guard.
+        let rows = sides.source_rows(Arc::clone(&self.files), &sides.source, None)?;
+        Ok(sides.with_stored_keys(rows))
     }
 }
 
@@ -389,7 +375,7 @@ impl Comparer<'_> {
             table: table.clone(),
             version: Some(version),
             columns: Some(resolved.spec.keys.clone()),
-            filter: row_filter(&resolved, member)?,
+            filter: row_filter(&resolved, member, None)?,
             ..ReadTicket::default()
         });
         let stored = count_rows(self.mirrored.rows(ticket).await?).await?;
@@ -437,8 +423,8 @@ impl Comparer<'_> {
         let Some((after, changed)) = self.changes_since(subject, before).await? else {
             return Ok(first);
         };
-        let changed = changed.select(&export.columns.stored[..export.width()])?;
-        let changed = export.columns.comparable(changed);
+        let changed = changed.select(&export.sides.stored[..export.sides.width()])?;
+        let changed = export.sides.with_stored_keys(changed);
         self.join(subject, &export, after, Some(changed)).await
     }
 
@@ -474,11 +460,8 @@ impl Comparer<'_> {
             ..relation.layout.clone()
         };
         let member = source.map(|source| MemberEvents::of(source, &filtered, resolved));
-        let layout = member
-            .as_ref()
-            .map_or(&filtered, |member| &member.layout)
-            .clone();
-        let columns = Columns::of(resolved, &layout)?;
+        let layout = member.as_ref().map_or(&filtered, |member| &member.layout);
+        let sides = ComparedSides::of(resolved, layout)?;
         let keys = subject.lookup_interval();
         let plan = CopyPlan {
             cursor: keys.and_then(|keys| keys.from.clone()),
@@ -507,9 +490,7 @@ impl Comparer<'_> {
         }
         let mut export = Export {
             files: Arc::new(files),
-            layout,
-            columns,
-            masks: load_masks(resolved)?,
+            sides,
             stored_condition: None,
         };
 
@@ -520,8 +501,7 @@ impl Comparer<'_> {
             }
             None => range.and_then(KeyRange::stored_condition),
         };
-        let conditions = row_filter(resolved, source)?.into_iter().chain(within);
-        export.stored_condition = conditions.reduce(|live, range| format!("({live}) AND {range}"));
+        export.stored_condition = row_filter(resolved, source, within)?;
         Ok(export)
     }
 
@@ -532,39 +512,37 @@ impl Comparer<'_> {
         version: i64,
         ignored: Option<Rows>,
     ) -> Result<Compared> {
-        let columns = &export.columns;
+        let sides = &export.sides;
         let ticket = Ticket::Read(ReadTicket {
             table: subject.target.name.clone(),
             version: Some(version),
-            columns: Some(columns.stored.clone()),
+            columns: Some(sides.stored.clone()),
             filter: export.stored_condition.clone(),
             ..ReadTicket::default()
         });
-        let mut stored = columns.comparable(self.mirrored.rows(ticket).await?);
+        let mut stored = sides.with_stored_keys(self.mirrored.rows(ticket).await?);
         let is_lookup = subject.is_unordered_sample || subject.lookup_interval().is_some();
         if is_lookup {
-            stored = with_keys_of(stored, export.width(), export.rows()?).await?;
+            stored = with_keys_of(stored, sides.width(), export.rows()?).await?;
         }
         // The table has the rows of an unfinished erasure, so both sides leave them out.
         let stored = without_erased(
             stored,
-            columns.keys,
+            sides.keys,
             Arc::clone(&subject.erased),
             Arc::default(),
         );
         let erased = Arc::new(AtomicU64::new(0));
         let source = without_erased(
             export.rows()?,
-            columns.keys,
+            sides.keys,
             Arc::clone(&subject.erased),
             Arc::clone(&erased),
         );
         let join = Join {
-            keys: columns.keys,
-            columns: columns.source.len(),
             limit: TRACKED_MAX,
             ignored,
-            memory: self.memory.clone(),
+            ..sides.join(&self.memory)
         };
         let stored_rows = Arc::new(AtomicU64::new(0));
         let stored = counted(stored, Arc::clone(&stored_rows));
