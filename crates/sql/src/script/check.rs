@@ -17,9 +17,7 @@ use crate::error::at;
 use crate::flows;
 use crate::plan::Planner;
 use crate::syntax::Fragment;
-use crate::syntax::statement::{
-    DmlKind, Flow, FlowKind, Name, Statement, TableCommand, TableDefinition,
-};
+use crate::syntax::statement::{Flow, FlowKind, Name, Statement, TableCommand, TableDefinition};
 use crate::views::Materialization;
 use crate::wording::in_sql_terms;
 
@@ -127,33 +125,18 @@ fn contents(statement: &Statement) -> (Vec<Fragment>, Option<&TableDefinition>) 
         ),
         Statement::CreateFlow(flow) => (of_flow(flow), None),
         Statement::Table(_, TableCommand::Alter(changes)) => (Vec::new(), Some(changes)),
-        Statement::Dml(own) => (dml_contents(own.kind.clone()), None),
-        _ => (Vec::new(), None),
-    }
-}
-
-fn dml_contents(kind: DmlKind) -> Vec<Fragment> {
-    match kind {
-        DmlKind::Insert { query, .. } | DmlKind::Define { query, .. } => vec![query],
-        DmlKind::Modify { mut action, filter } => action
-            .values()
-            .into_iter()
-            .map(|own| own.clone())
-            .chain(filter)
-            .collect(),
-        DmlKind::Truncate => Vec::new(),
-        DmlKind::Merge(merge) => {
-            let mut all: Vec<_> = merge
-                .source_query("*")
-                .into_iter()
-                .chain([merge.on])
-                .collect();
-            for mut clause in merge.clauses {
-                all.extend(clause.action.values().into_iter().map(|own| own.clone()));
-                all.extend(clause.condition);
-            }
-            all
+        Statement::Dml(dml) => {
+            // If the parts cannot be listed, `plan_reads` reports that error.
+            let parts = dml.reads().into_iter().flat_map(|reads| {
+                reads
+                    .query
+                    .into_iter()
+                    .chain(reads.filter)
+                    .chain(reads.expressions)
+            });
+            (parts.collect(), None)
         }
+        _ => (Vec::new(), None),
     }
 }
 
@@ -238,10 +221,9 @@ async fn plan(context: &mut Context, statement: Statement) -> Result<()> {
 async fn plan_reads(context: &mut Context, statement: Statement) -> Result<()> {
     let query = match statement {
         Statement::Query(query) | Statement::Explain(query) => query,
-        Statement::Dml(own) => match own.kind {
-            DmlKind::Insert { query, .. } => query,
-            DmlKind::Merge(merge) => merge.source_query("*")?,
-            _ => return Ok(()),
+        Statement::Dml(dml) => match dml.reads()?.query {
+            Some(query) => query,
+            None => return Ok(()),
         },
         own if own.is_session_only() => return context.execute(own).await.map(drop),
         _ => return Ok(()),

@@ -150,61 +150,40 @@ async fn is_large(
 
 /// Queries that scan what a statement scans.
 async fn queries_of(dml: &Dml, reader: &Reader, table: &str) -> Result<Vec<Fragment>> {
-    let name = Vec::from_iter(dml.table.iter().map(|part| quote_name(part))).join(".");
-    let alias = dml.alias.as_deref().map(quote_name).unwrap_or_default();
-    let from = format!(" FROM {name} {alias}");
-    let rows_where = |filter: Option<&Fragment>| match filter {
-        Some(filter) => filter.between(&format!("SELECT 1{from} WHERE "), ""),
-        None => Fragment::of(&format!("SELECT 1{from}")),
-    };
-
-    // The other expressions matter only if they have a subquery, which cannot be planned apart from its statement.
-    let mut kind = dml.kind.clone();
-    let mut expressions = Vec::new();
-    let mut queries = Vec::new();
-    match &mut kind {
+    let scans_table = match &dml.kind {
         DmlKind::Insert {
-            query,
             overwrite,
             replaced,
             ..
-        } => {
-            queries.push(query.clone());
-            if *overwrite || replaced.is_some() {
-                queries.push(rows_where(replaced.as_ref())?);
-            }
-        }
-        DmlKind::Modify { action, filter } => {
-            queries.push(rows_where(filter.as_ref())?);
-            expressions.extend(action.values());
-        }
+        } => *overwrite || replaced.is_some(),
         DmlKind::Merge(merge) => {
-            queries.push(merge.source_query("*")?);
             let keys = reader.resolved(table).await?.spec.keys;
             let target = dml.alias.as_ref().or_else(|| dml.table.last());
             let is_joined =
                 |key: &String| target.is_some_and(|target| merge.on.mentions_column(target, key));
             let uses_index = !keys.is_empty() && keys.iter().all(is_joined);
-            if !uses_index
-                || merge
-                    .clauses
-                    .iter()
-                    .any(|clause| clause.when == When::NotMatchedBySource)
-            {
-                queries.push(rows_where(None)?);
-            }
-            expressions.push(&mut merge.on);
-            for clause in &mut merge.clauses {
-                expressions.extend(clause.condition.iter_mut().chain(clause.action.values()));
-            }
+            let mut clauses = merge.clauses.iter();
+            !uses_index || clauses.any(|clause| clause.when == When::NotMatchedBySource)
         }
-        DmlKind::Truncate | DmlKind::Define { .. } => queries.push(rows_where(None)?),
+        DmlKind::Modify { .. } | DmlKind::Truncate | DmlKind::Define { .. } => true,
+    };
+
+    let reads = dml.reads()?;
+    let mut queries = Vec::from_iter(reads.query);
+    if scans_table {
+        let name = Vec::from_iter(dml.table.iter().map(|part| quote_name(part))).join(".");
+        let alias = dml.alias.as_deref().map(quote_name).unwrap_or_default();
+        let select = format!("SELECT 1 FROM {name} {alias}");
+        queries.push(match reads.filter {
+            Some(filter) => filter.between(&format!("{select} WHERE "), "")?,
+            None => Fragment::of(&select)?,
+        });
     }
-    for expression in expressions
-        .into_iter()
-        .filter(|expression| expression.mentions("SELECT"))
-    {
-        queries.extend(expression.relations()?);
+    // The other expressions matter only if they have a subquery, which cannot be planned apart from its statement.
+    for expression in reads.expressions {
+        if expression.mentions("SELECT") {
+            queries.extend(expression.relations()?);
+        }
     }
     Ok(queries)
 }

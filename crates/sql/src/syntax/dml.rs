@@ -14,35 +14,80 @@ fn dml(table: Name, alias: Option<String>, kind: DmlKind) -> Statement {
     Statement::Dml(Box::new(Dml { table, alias, kind }))
 }
 
+/// The parts of a statement that can read rows.
+pub(crate) struct DmlReads {
+    /// The query that supplies its rows.
+    pub(crate) query: Option<Fragment>,
+    /// The condition of `WHERE` or `REPLACE WHERE`, which selects rows of its table.
+    pub(crate) filter: Option<Fragment>,
+    /// Its other conditions, and the values that it assigns.
+    pub(crate) expressions: Vec<Fragment>,
+}
+
 impl Dml {
+    /// Lists what the statement reads, from its syntax alone.
+    pub(crate) fn reads(&self) -> Result<DmlReads> {
+        let mut kind = self.kind.clone();
+        let expressions = kind
+            .expressions()
+            .into_iter()
+            .map(|expression| expression.clone())
+            .collect();
+        let (query, filter) = match kind {
+            DmlKind::Insert {
+                query, replaced, ..
+            } => (Some(query), replaced),
+            DmlKind::Define { query } => (Some(query), None),
+            DmlKind::Merge(merge) => (Some(merge.source_query("*")?), None),
+            DmlKind::Modify { filter, .. } => (None, filter),
+            DmlKind::Truncate => (None, None),
+        };
+        Ok(DmlReads {
+            query,
+            filter,
+            expressions,
+        })
+    }
+
     /// Adds the `WITH` clause that precedes the statement to each of its queries.
     fn add_ctes(&mut self, with: Fragment) -> Result<()> {
-        let mut expressions = Vec::new();
+        for expression in self.kind.expressions() {
+            *expression = expression.with_ctes(&with)?;
+        }
         match &mut self.kind {
             DmlKind::Insert { query, .. } => {
                 *query = query.between(&format!("{} SELECT * FROM (", with.to_sql()), ")")?;
             }
-            DmlKind::Modify { action, filter } => {
-                expressions.extend(filter.iter_mut().chain(action.values()));
-            }
-            DmlKind::Merge(merge) => {
-                merge.with = Some(with.clone());
-                expressions.push(&mut merge.on);
-                for clause in &mut merge.clauses {
-                    expressions.extend(clause.condition.iter_mut().chain(clause.action.values()));
-                }
-            }
-            DmlKind::Truncate | DmlKind::Define { .. } => {}
-        }
-        for expression in expressions {
-            *expression = expression.with_ctes(&with)?;
+            DmlKind::Modify {
+                filter: Some(filter),
+                ..
+            } => *filter = filter.with_ctes(&with)?,
+            DmlKind::Merge(merge) => merge.with = Some(with),
+            DmlKind::Modify { .. } | DmlKind::Truncate | DmlKind::Define { .. } => {}
         }
         Ok(())
     }
 }
 
+impl DmlKind {
+    /// See [`DmlReads::expressions`].
+    fn expressions(&mut self) -> Vec<&mut Fragment> {
+        match self {
+            Self::Modify { action, .. } => action.values(),
+            Self::Merge(merge) => {
+                let mut expressions = vec![&mut merge.on];
+                for clause in &mut merge.clauses {
+                    expressions.extend(clause.condition.iter_mut().chain(clause.action.values()));
+                }
+                expressions
+            }
+            Self::Insert { .. } | Self::Truncate | Self::Define { .. } => Vec::new(),
+        }
+    }
+}
+
 impl Action {
-    pub(crate) fn values(&mut self) -> Vec<&mut Fragment> {
+    fn values(&mut self) -> Vec<&mut Fragment> {
         match self {
             Self::Insert(Values::Assigned(values)) | Self::Update(Values::Assigned(values)) => {
                 values.iter_mut().map(|(_, value)| value).collect()
