@@ -1,8 +1,8 @@
-//! The versions that one read with the consistency `transaction` or `current` sees.
+//! What the consistencies `transaction` and `current` add to a read.
 //!
-//! A mirror records the version of each table after a whole transaction, in one Raft entry. So tables agree if their
-//! versions come from one state of the cluster. With `current`, that is a state in which the mirror has reached a position
-//! that its database gave after the read began.
+//! Every read opens the latest versions, and `torn_reads` checks that those of one mirror agree. These consistencies first
+//! wait for each table that is failing or being copied, and warn of each table that does not follow the log. `current` also
+//! waits until the mirror has reached a position that its database gave after the read began.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -22,14 +22,14 @@ use tidegate_stream::checkpoint::published;
 use tidegate_stream::host::{Host, sleep};
 use tidegate_stream::run::Failure;
 
-use super::{Point, mirrored_table};
+use super::{MirroredTable, Point, mirrored_table};
 use crate::saved::parse_head;
 use crate::saved::versions::failing;
 
 /// The longest wait, if the caller's own timeout is not shorter.
 const WAIT_MAX: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// The pause before all versions are chosen again.
+/// The pause before a table that was not ready is checked again.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 /// How a derived table relates to the transaction of a read.
@@ -41,7 +41,7 @@ enum Alignment {
     Other,
 }
 
-/// Chooses the versions of one statement or lookup.
+/// Opens the tables of one statement or lookup when they are ready.
 #[derive(Debug)]
 pub struct ConsistentRead<'a> {
     host: Host,
@@ -50,14 +50,14 @@ pub struct ConsistentRead<'a> {
     consistency: ReadConsistency,
     /// In the host's elapsed time.
     deadline: Duration,
-    /// The state that each mirror's versions are taken from.
-    states: BTreeMap<String, Arc<State>>,
     /// The mirrors that have reached their position.
     caught_up: BTreeSet<String>,
-    /// Whether the last error was about a table that may be ready soon.
-    may_retry: bool,
+    /// Whether it has opened a table that follows a log.
+    reads_mirror: bool,
+    /// The tables that it has opened and that no mirror writes. Some may be derived from a mirror.
+    unmirrored: BTreeMap<String, Scan>,
     /// Why some tables are not as of the transaction.
-    pub warnings: Vec<Warning>,
+    warnings: Vec<Warning>,
 }
 
 impl<'a> ConsistentRead<'a> {
@@ -75,80 +75,63 @@ impl<'a> ConsistentRead<'a> {
             host,
             mirrors,
             consistency,
-            states: BTreeMap::new(),
             caught_up: BTreeSet::new(),
-            may_retry: false,
+            reads_mirror: false,
+            unmirrored: BTreeMap::new(),
             warnings: Vec::new(),
         }
     }
 
-    /// The version of a table to read.
+    /// Opens the latest version of a table, once that shows a source transaction.
     ///
     /// # Errors
     /// `SOURCE_NOT_READY` if a stopped mirror would have to advance, `TIMED_OUT` if a running one has not, an error of
     /// its database, or a storage error.
     pub async fn scan(&mut self, reader: &Reader, table: &str) -> Result<Scan> {
-        let Some((pipeline, point, reader)) = self.point(table).await? else {
-            let scan = reader.scan(table, None).await?;
-            if self.alignment(reader, &scan, &mut BTreeMap::new()).await? == Alignment::Other {
-                self.warn(format!(
-                    "{table} is derived from a mirror at another transaction"
-                ));
-            }
-            return Ok(scan);
-        };
-        let (version, doubt) = match point {
-            Point::Exact(version) => (Some(version), None),
-            Point::Partial(version, reason) => (Some(version), Some(reason)),
-            Point::Frozen(reason) => (None, Some(reason)),
-            Point::Inexact => (
-                None,
-                Some(format!("table {table} does not follow the database's log")),
-            ),
-            Point::NotReady(reason) => return Err(self.not_ready(&pipeline, &reason)),
-        };
-        doubt.into_iter().for_each(|reason| self.warn(reason));
-        let Some(version) = version else {
-            return reader.scan(table, None).await;
-        };
-        match reader.recent_scan(table, version).await {
-            // An erasure deletes earlier versions at once. The mirror's next point is after it.
-            Err(error) if error.code() == Code::Expired => {
-                let reason = format!("version {version} of table {table} was deleted");
-                Err(self.not_ready(&pipeline, &reason))
-            }
-            scan => scan,
-        }
-    }
+        loop {
+            let Some((mirrored, state)) = self.mirrored(table).await? else {
+                let scan = reader.scan(table, None).await?;
+                self.unmirrored.insert(table.to_owned(), scan.clone());
+                return Ok(scan);
+            };
+            let reason = match (mirrored.point, mirrored.inexactness) {
+                (Point::Frozen(reason), _) => {
+                    self.warn(reason);
+                    return reader.scan(table, None).await;
+                }
+                (Point::Inexact, _) => {
+                    self.warn(format!("table {table} does not follow the database's log"));
+                    return reader.scan(table, None).await;
+                }
+                (Point::NotReady(reason), _) => reason,
+                (_, Some(reason)) => format!("table {table} {reason}"),
+                (point, None) => {
+                    if let Point::Partial(_, reason) = point {
+                        self.warn(reason);
+                    }
+                    self.reads_mirror = true;
+                    // The lake may have a later version, of which the checkpoint in this state says nothing.
+                    let reader = self.host.sink.tables().reader_at(state);
+                    return reader
+                        .acknowledged_scan(table, TableVersion::default())
+                        .await;
+                }
+            };
 
-    /// The error for a table without a usable version. It is retried while the mirror runs.
-    fn not_ready(&mut self, pipeline: &str, reason: &str) -> Error {
-        if let Err(error) = self.require_running(pipeline, &self.host.sink.local_state(), reason) {
-            return error;
-        }
-        self.may_retry = true;
-        timed_out(pipeline, reason)
-    }
-
-    /// After an error: whether the caller should choose all its versions again, because a table may be ready now.
-    pub async fn retry(&mut self, error: &Error) -> bool {
-        if std::mem::take(&mut self.may_retry) {
+            self.require_running(&mirrored.pipeline, &state, &reason)?;
             if self.host.elapsed() + RETRY_PAUSE > self.deadline {
-                return false;
+                return Err(timed_out(&mirrored.pipeline, &reason));
             }
             sleep(RETRY_PAUSE).await;
-        } else if error.code() != Code::TableNotFound || !self.await_new_tables().await {
-            return false;
         }
-        self.states.clear();
-        self.warnings.clear();
-        true
     }
 
+    /// After an error: whether the caller should open its tables again, because a missing one may exist now.
+    ///
     /// A current read must see a table that was just created, and any mirror may bring it. So this waits for all mirrors
-    /// that are not failing. Returns whether one of them has caught up only now.
-    async fn await_new_tables(&mut self) -> bool {
-        if self.consistency != ReadConsistency::Current {
+    /// that are not failing.
+    pub async fn retry(&mut self, error: &Error) -> bool {
+        if self.consistency != ReadConsistency::Current || error.code() != Code::TableNotFound {
             return false;
         }
         let state = self.host.sink.local_state();
@@ -158,14 +141,17 @@ impl<'a> ConsistentRead<'a> {
                 head.error.is_none() && head.completed.is_some_and(|point| point.position.is_some())
             });
             if follows_log && record.failure.is_none() && !self.caught_up.contains(pipeline) {
-                waits.push(self.catch_up(pipeline).map(move |state| (pipeline, state)));
+                waits.push(
+                    self.catch_up(pipeline)
+                        .map(move |outcome| (pipeline, outcome)),
+                );
             }
         }
 
         let mut reached = Vec::new();
-        while let Some((pipeline, state)) = waits.next().await {
-            match state {
-                Ok(_) => reached.push(pipeline.clone()),
+        while let Some((pipeline, outcome)) = waits.next().await {
+            match outcome {
+                Ok(()) => reached.push(pipeline.clone()),
                 // The read fails anyway, unless another mirror has its table.
                 Err(error) => tracing::debug!(pipeline, %error, "failed to wait for new tables"),
             }
@@ -173,6 +159,8 @@ impl<'a> ConsistentRead<'a> {
         drop(waits);
         let has_news = !reached.is_empty();
         self.caught_up.extend(reached);
+        self.unmirrored.clear();
+        self.warnings.clear();
         has_news
     }
 
@@ -185,9 +173,25 @@ impl<'a> ConsistentRead<'a> {
             let reader = self.host.sink.tables().current_reader().await?;
             match Box::pin(self.scan(&reader, table)).await {
                 Err(error) if Box::pin(self.retry(&error)).await => {}
-                scan => return Ok((scan?, self.warnings)),
+                scan => return Ok((scan?, Box::pin(self.into_warnings(&reader)).await?)),
             }
         }
+    }
+
+    /// Returns why some tables are not as of the transaction. The caller must have chosen all its versions.
+    ///
+    /// # Errors
+    /// As [`Self::scan`], for the inputs of a view.
+    pub async fn into_warnings(mut self, reader: &Reader) -> Result<Vec<Warning>> {
+        let mut known = BTreeMap::new();
+        for (table, scan) in std::mem::take(&mut self.unmirrored) {
+            if self.alignment(reader, &scan, &mut known).await? == Alignment::Other {
+                self.warn(format!(
+                    "{table} is derived from a mirror at another transaction"
+                ));
+            }
+        }
+        Ok(self.warnings)
     }
 
     fn warn(&mut self, reason: String) {
@@ -196,39 +200,27 @@ impl<'a> ConsistentRead<'a> {
             .push(Warning::new(WarningCode::ReadInexact, message));
     }
 
-    /// A mirrored table's pipeline and point, and a reader of the state that they come from.
+    /// Finds a mirrored table in this node's state. A current read first waits for the table's mirror.
     ///
-    /// The caller has opened a current reader, so this node's state has everything that was acknowledged before the read.
-    async fn point(&mut self, table: &str) -> Result<Option<(String, Point, Reader)>> {
-        let mut state = self.host.sink.local_state();
-        let Some(mirrored) = mirrored_table(&state, table)? else {
-            return Ok(None);
-        };
-        let pipeline = mirrored.pipeline;
-        let follows_log = !matches!(mirrored.point, Point::Inexact | Point::Frozen(_));
-        if self.consistency == ReadConsistency::Current
-            && follows_log
-            && !self.caught_up.contains(&pipeline)
-        {
-            state = Box::pin(self.catch_up(&pipeline)).await?;
-            self.caught_up.insert(pipeline.clone());
-            self.states.remove(&pipeline);
+    /// The caller has opened a current reader, so that state has everything that was acknowledged before the read.
+    async fn mirrored(&mut self, table: &str) -> Result<Option<(MirroredTable, Arc<State>)>> {
+        loop {
+            let state = self.host.sink.local_state();
+            let Some(mirrored) = mirrored_table(&state, table)? else {
+                return Ok(None);
+            };
+            let follows_log = !matches!(mirrored.point, Point::Inexact | Point::Frozen(_));
+            let must_wait = self.consistency == ReadConsistency::Current && follows_log;
+            if !must_wait || self.caught_up.contains(&mirrored.pipeline) {
+                return Ok(Some((mirrored, state)));
+            }
+            Box::pin(self.catch_up(&mirrored.pipeline)).await?;
+            self.caught_up.insert(mirrored.pipeline);
         }
-
-        let state = Arc::clone(self.states.entry(pipeline.clone()).or_insert(state));
-        let point = match mirrored_table(&state, table)?.filter(|own| own.pipeline == pipeline) {
-            Some(mirrored) => mirrored.point,
-            None => Point::NotReady(format!("table {table} is new")),
-        };
-        Ok(Some((
-            pipeline,
-            point,
-            self.host.sink.tables().reader_at(state),
-        )))
     }
 
     /// Waits until a mirror has every transaction that committed before this call.
-    async fn catch_up(&self, pipeline: &str) -> Result<Arc<State>> {
+    async fn catch_up(&self, pipeline: &str) -> Result<()> {
         const NEED: &str = "it must read the latest transactions";
         self.require_running(pipeline, &self.host.sink.local_state(), NEED)?;
         let mirrors = self
@@ -243,7 +235,7 @@ impl<'a> ConsistentRead<'a> {
             let state = self.host.sink.local_state();
             self.require_running(pipeline, &state, NEED)?;
             let Some(reason) = shortfall(&state, pipeline, position)? else {
-                return Ok(state);
+                return Ok(());
             };
             if self.host.elapsed() >= self.deadline {
                 return Err(timed_out(pipeline, &reason));
@@ -293,8 +285,23 @@ impl<'a> ConsistentRead<'a> {
                 let Ok((input_id, _)) = reader.identify(&input.name) else {
                     continue;
                 };
-                let (mut alignment, version) = match self.point(&input.name).await? {
-                    Some((_, Point::Exact(version), _)) => (Alignment::Same, version),
+                let (mut alignment, version) = match self.mirrored(&input.name).await? {
+                    Some((
+                        MirroredTable {
+                            point: Point::Exact(recorded),
+                            ..
+                        },
+                        state,
+                    )) => {
+                        // Views follow the recorded versions, but must also agree with any mirrored table of this read.
+                        let latest = state
+                            .table_named(&input.name)
+                            .and_then(|(_, table)| table.head);
+                        (
+                            Alignment::Same,
+                            latest.filter(|_| self.reads_mirror).unwrap_or(recorded),
+                        )
+                    }
                     Some(_) => (Alignment::Other, TableVersion::default()),
                     None => {
                         let upstream = reader.scan(&input.name, None).await?;

@@ -1,8 +1,9 @@
 //! Views and flows over the tables of a pipeline.
 //!
-//! `points` tells which versions of mirrored tables belong to one source transaction, and `consistent` reads those.
-//! `torn_reads` checks whether the latest versions belong to one. `declared` creates the views of a pipeline file, and
-//! `states` reports how current views are. `dependents` finds what reads a table.
+//! `points` finds the versions of mirrored tables at the last recorded source transaction, which views read. Statements
+//! read the latest versions: `torn_reads` checks whether those belong to one transaction, and `consistent` first waits
+//! for them on request. `declared` creates the views of a pipeline file, and `states` reports how current views are.
+//! `dependents` finds what reads a table.
 
 mod consistent;
 pub(crate) mod declared;

@@ -7,6 +7,9 @@ use tidegate_stream::checkpoint::{CompletedTable, StateKind};
 
 use crate::saved::parse_head;
 
+/// Rows that were read from the database are ahead of the changes that the table has applied.
+pub(super) const UNREACHED_ROWS: &str = "has rows that the log has not reached";
+
 /// A table that a pipeline copies from a database.
 #[derive(Clone, Debug)]
 pub struct MirroredTable {
@@ -14,6 +17,8 @@ pub struct MirroredTable {
     pub pipeline: String,
     /// The table at that pipeline's latest recorded transaction.
     pub point: Point,
+    /// Why its latest version equals its source at no transaction. Unlike the point, this changes with every batch.
+    pub(super) inexactness: Option<&'static str>,
 }
 
 /// How a table relates to a source transaction.
@@ -66,6 +71,7 @@ pub fn mirrored_table(state: &State, table: &str) -> Result<Option<MirroredTable
                 frozen = Some(MirroredTable {
                     pipeline: pipeline.clone(),
                     point: Point::Frozen(reason),
+                    inexactness: None,
                 });
             }
             // Another pipeline may have taken the table over.
@@ -99,9 +105,14 @@ pub fn mirrored_table(state: &State, table: &str) -> Result<Option<MirroredTable
             }
             _ => Point::Inexact,
         };
+        let inexactness = status.log_extent.and_then(|extent| match extent {
+            Ok(extent) => (extent.read_position > extent.table_position).then_some(UNREACHED_ROWS),
+            Err(reason) => Some(reason),
+        });
         return Ok(Some(MirroredTable {
             pipeline: pipeline.clone(),
             point,
+            inexactness,
         }));
     }
     Ok(frozen)

@@ -25,7 +25,7 @@ use tidegate_query::Scan;
 use tidegate_stream::checkpoint::parts::{Parts, of_table};
 use tidegate_stream::checkpoint::{Checkpoint, StateKind, published};
 
-use super::points::latest_equivalent;
+use super::points::{UNREACHED_ROWS, latest_equivalent};
 use crate::saved::parse_head;
 
 /// Tables of one mirror whose versions may show a part of a transaction.
@@ -270,9 +270,7 @@ fn find_obstacle<'a>(ranges: &BTreeMap<&'a str, LogRange>) -> Option<(&'a str, &
     // The lowest rank is the most lasting cause.
     let obstacles = ranges.iter().filter_map(|(table, range)| match range {
         LogRange::Nowhere(reason) => Some((0, *table, *reason)),
-        LogRange::Between { first, last } if last < first => {
-            Some((1, *table, "has rows that the log has not reached"))
-        }
+        LogRange::Between { first, last } if last < first => Some((1, *table, UNREACHED_ROWS)),
         LogRange::Between { last, .. } => {
             (*last < needed).then_some((2, *table, "is behind the others"))
         }

@@ -128,7 +128,7 @@ impl Context {
         Ok(self.session.read_consistency()?.or(self.consistency))
     }
 
-    /// What chooses the versions of a query; None if it starts from the latest ones.
+    /// What waits for the tables of a query; None if it opens them at once.
     pub(crate) async fn consistent_read(&self) -> Result<Option<ConsistentRead<'_>>> {
         let consistency = match self.read_consistency()? {
             None | Some(ReadConsistency::Table) => return Ok(None),

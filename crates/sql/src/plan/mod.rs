@@ -71,7 +71,7 @@ pub(crate) struct Planner<'a> {
     pub(crate) state: Box<SessionState>,
     /// The version of each table that the statement reads, so that it reads only one.
     pub(crate) pinned: HashMap<String, Scan>,
-    /// Chooses those versions, unless they are the latest.
+    /// Waits until those versions are ready, if the consistency asks for that.
     pub(crate) consistent: Option<ConsistentRead<'a>>,
     /// Whether those versions were chosen so that the tables of each mirror agree.
     is_aligned: bool,
@@ -139,36 +139,37 @@ impl<'a> Planner<'a> {
         query: &Fragment,
     ) -> Result<(Self, LogicalPlan)> {
         let mut consistent = context.consistent_read().await?;
-        if consistent.is_none() {
-            let mut planner = Self::open(context).await?;
-            let mut plan = planner.query(query).await?;
-            if Box::pin(planner.align_mirrors(ReadPurpose::Query)).await? {
-                let replanned = planner.query(query).await;
-                plan = replanned.map_err(|error| match planner.earlier_cause.take() {
-                    Some(cause) => cause.with_source(error),
-                    None => error,
-                })?;
-            }
-            return Ok((planner, plan));
-        }
-
-        loop {
+        let (mut planner, mut plan) = loop {
             let mut planner = Self::open(context).await?;
             planner.consistent = consistent;
             let plan = planner.query(query).await;
             consistent = planner.consistent.take();
-
-            // All tables of a mirror must come from one state, so one that was not ready starts the choice again.
             if let (Err(error), Some(read)) = (&plan, &mut consistent)
                 && Box::pin(read.retry(error)).await
             {
                 continue;
             }
-            for warning in consistent.into_iter().flat_map(|read| read.warnings) {
+            break (planner, plan?);
+        };
+
+        // After a wait, the first reader has checkpoints that are older than the versions.
+        if consistent.is_some() && planner.pinned.len() > 1 {
+            planner.reader = context.engine.host.reader().await?;
+        }
+        if Box::pin(planner.align_mirrors(ReadPurpose::Query)).await? {
+            let replanned = planner.query(query).await;
+            plan = replanned.map_err(|error| match planner.earlier_cause.take() {
+                Some(cause) => cause.with_source(error),
+                None => error,
+            })?;
+        }
+
+        if let Some(read) = consistent {
+            for warning in Box::pin(read.into_warnings(&planner.reader)).await? {
                 context.warnings.add_once(warning);
             }
-            return Ok((planner, plan?));
         }
+        Ok((planner, plan))
     }
 
     pub(crate) fn query<'b>(
