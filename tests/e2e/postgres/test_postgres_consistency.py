@@ -68,6 +68,14 @@ def test_a_view_at_another_transaction_warns(db, cli):
     assert "READ_INEXACT" in cli.run("sql", f"{TRANSACTION} SELECT * FROM total").stderr
 
 
+def test_a_transaction_read_is_not_older_than_a_default_one(db, serve, eventually):
+    node = start_mirror(db, serve)
+    db.sql("BEGIN; UPDATE a SET balance = 150; UPDATE b SET balance = 60; COMMIT")
+    eventually(lambda: node.json("sql", TOTAL) == [{"n": 210}])
+    assert node.json("sql", TRANSACTION + TOTAL) == [{"n": 210}]
+    assert node.json("get", "shop.a", 1, "--consistency", "transaction") == [{"id": 1, "balance": 150}]
+
+
 def test_a_header_selects_the_consistency(db, serve):
     node = start_mirror(db, serve)
     header = {f"{DatabaseOptions.RPC_CALL_HEADER_PREFIX.value}tidegate-read-consistency": "current"}
