@@ -347,3 +347,36 @@ impl Connection {
             .await;
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn error_packet(number: u16, text: &str) -> Vec<u8> {
+        [number.to_le_bytes().as_slice(), b"#HY000", text.as_bytes()].concat()
+    }
+
+    #[test]
+    fn only_a_failure_to_read_the_binlog_reports_a_partial_event() {
+        let truncated =
+            "binlog truncated in the middle of event; consider out of disk space on source";
+        let cases = [
+            (1236, truncated, true),
+            (1236, "could not find next log", false),
+            (1114, truncated, false),
+        ];
+
+        for (number, text, is_partial_event) in cases {
+            let error = server_error(&error_packet(number, text));
+            let expected = DatabaseError::Mysql {
+                number: number.into(),
+                is_partial_event,
+            };
+            assert_eq!(
+                DatabaseError::of(&error),
+                Some(&expected),
+                "{number} {text}"
+            );
+        }
+    }
+}
