@@ -1,4 +1,4 @@
-"""`upgrade --check` reports the settings that this release refuses or ignores. tests/full/upgrade checks the protocol."""
+"""`upgrade --check` reports the settings that this release refuses or ignores."""
 
 import pytest
 

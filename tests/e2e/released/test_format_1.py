@@ -137,6 +137,7 @@ CORE_TABLES = ["scd1", "debezium", "partitioned", "append"]
     "table", [pytest.param(name, marks=pytest.mark.core) if name in CORE_TABLES else name for name in PLAN["local"]]
 )
 def test_table_opens_and_continues(released, table):
+    assert released.json("upgrade", "--check") == {"findings": []}
     for name, found in observe(released, "local", table):
         check(f"local {table}: {name}", found)
 
@@ -166,7 +167,8 @@ def test_cluster_starts_and_continues(released, serve, eventually):
         )
 
     status = eventually(complete)
-    eventually(lambda: node.json("cluster", "status")["protocol"] == 11)
+    eventually(lambda: node.json("cluster", "status")["protocol"] == 12)
+    assert node.json("cluster", "upgrade") == {"previous_protocol": 12, "protocol": 13}
     check("cluster: id", status["cluster_id"])
     check("cluster: members", sorted(n["node_id"] for n in status["nodes"]))
     for service in ("Table", "Batch", "Cluster", "Maintenance"):

@@ -19,8 +19,8 @@ def released(cli):
     return cli
 
 
-@pytest.mark.core
-def test_table_opens_and_continues(released):
+def test_table_opens_and_continues(released, upgrade):
+    released = upgrade()
     warnings = released.json("table", "describe", "orders")["warnings"]
     assert [(warning["code"], warning["count"]) for warning in warnings] == [("EXPECTATION_VIOLATED", 13)]
     events = [{"id": key, "seq": 2, "email": "b", "total": total} for key, total in [(12, -1), (13, 50), (14, 60)]]

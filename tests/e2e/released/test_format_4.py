@@ -27,8 +27,8 @@ def assert_only_the_new_file_was_applied(cli, table):
     assert [(batch["version"], batch["events"]) for batch in cli.json("batch", "list", table)] == [(2, 1), (1, 2)]
 
 
-@pytest.mark.core
-def test_table_opens_and_continues(released):
+def test_table_opens_and_continues(released, upgrade):
+    released = upgrade()
     replay = released.write("b.jsonl", '{"id":1,"seq":9,"op":"D"}\n')
     assert released.apply("orders", replay, "--batch-id", "b4")["version"] == 4
     result = released.apply("orders", [{"id": key, "seq": 5, "op": "U", "total": 50} for key in (1, 2, 4)])

@@ -7,16 +7,14 @@ three tombstone files record their key spans. `views` has the view state of that
 import tarfile
 from pathlib import Path
 
-import pytest
-
 KEYS = range(-600, 600)
 
 
-@pytest.mark.core
-def test_ranges_and_tombstones_still_apply(cli):
+def test_ranges_and_tombstones_still_apply(cli, upgrade):
     with tarfile.open(Path(__file__).parent / "format-4/key-ranges.tar.xz") as archive:
         archive.extractall(cli.cwd / "data")
     cli.run("recover")
+    cli = upgrade()
     ranges = cli.json("table", "describe", "automatic")["key_ranges"]
     assert [own["last_key"] for own in ranges] == [[key] for key in KEYS[99:-1:100]] + [None]
 

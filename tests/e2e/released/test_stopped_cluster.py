@@ -21,11 +21,9 @@ def test_tables_views_pipelines_and_jobs_continue(cli, start_cluster, eventually
         archive.extractall(cli.cwd)
     cluster = start_cluster(ports=PORTS, env={"TIDEGATE_SOURCES_DIRECTORIES": str(cli.cwd / "landing")})
     node = cluster.nodes[0]
-    compute = cluster.start_worker("compute", roles="coordinator,worker")
+    cluster.start_compute("compute")
     cluster.wait(workers=4)
-    [worker] = [listed for listed in cluster.status()["nodes"] if listed["endpoint"] == compute.endpoint]
-    assert worker["roles"] == ["worker"], "an older leader would give it a vote"
-    assert cluster.status()["protocol"] == 11, "a rollback is still possible"
+    assert node.json("cluster", "upgrade") == {"previous_protocol": 12, "protocol": 13}
     assert [(job["kind"], job["state"]) for job in node.json("job", "list")] == [("verify", "succeeded")]
     assert node.apply("orders", "2.csv", "--batch-id", "b2")["version"] == 2
 
@@ -34,8 +32,6 @@ def test_tables_views_pipelines_and_jobs_continue(cli, start_cluster, eventually
     assert [row["id"] for row in node.rows("orders")] == [4]
     eventually(lambda: node.rows("revenue") == [{"total": 40}])
 
-    assert node.json("cluster", "upgrade") == {"previous_protocol": 11, "protocol": 12}
-    eventually(lambda: cluster.compute_nodes() == {compute.endpoint: worker["node_id"]})
     for table in ("customers", "suppliers"):
         path = cli.write(f"landing/depot/{table}/2.csv", "id,seq,Op,city\n2,2,D,Lima\n3,2,I,Quito\n")
         os.utime(path, (1e9, 1e9))
