@@ -1,19 +1,39 @@
-"""Conditions keep their meaning while a cluster has nodes of two releases, and after its upgrade."""
+"""Conditions and defaults keep their meaning while a cluster has nodes of two releases, and after its upgrade.
+
+The baseline takes a request or a stored pipeline that names no dialect for the legacy one, and a task that does not ask
+for the safe defaults for one without them. This release must therefore still write those fields.
+"""
 
 import os
 
+import pytest
 from upgrade_rig import META, WORKERS, Nodes
 
 BASELINE = os.environ["TIDEGATE_TEST_BASELINE"]
 # The legacy dialect selects the keys 6 and 7, and Spark's only 6.
 DIVIDED = "id / 2 = 3"
 SPEC = {"keys": ["id"], "sequence_by": "seq", "apply_as_deletes": DIVIDED}
-ROWS = [{"id": key, "seq": 1} for key in (6, 7, 8)]
+# The text makes a batch large enough for the workers.
+ROWS = [{"id": key, "seq": 1, "text": "x" * 20_000} for key in (6, 7, 8)]
 LEGACY, SPARK = [8], [7, 8]
 
 
-def test_conditions_keep_their_meaning(cli, free_port, serve, eventually):
-    binary, nodes = cli.binary, Nodes(cli, free_port, serve, eventually)
+@pytest.fixture
+def nodes(cli, free_port, serve, eventually):
+    nodes = Nodes(cli, free_port, serve, eventually)
+    (cli.cwd / "landing").mkdir()
+    for name in META + WORKERS:
+        nodes.start(name, BASELINE)
+    nodes.wait()
+    return nodes
+
+
+def replace(nodes, names, binary):
+    for name in names:
+        nodes.replace(name, binary)
+
+
+def test_conditions_keep_their_meaning(binary, nodes, cli, eventually):
     client = nodes.client
 
     def ids(table):
@@ -37,34 +57,35 @@ def test_conditions_keep_their_meaning(cli, free_port, serve, eventually):
         client.apply(table, export, "--snapshot-version", 2, "--snapshot-scope", f"{DIVIDED} OR id = 8")
         return ids(table)
 
-    def replace_coordinators(binary):
-        for name in META:
-            nodes.replace(name, binary)
-
-    (cli.cwd / "landing").mkdir()
-    for name in META + WORKERS:
-        nodes.start(name, BASELINE)
-    nodes.wait()
-    client.create({"name": "old"} | SPEC)
+    client.create({"name": "old", "dialect": "legacy"} | SPEC)
     store("first")
 
     # The workers still run the baseline.
-    replace_coordinators(binary)
-    client.create({"name": "new", "ties": "greatest_value"} | SPEC)
+    replace(nodes, META, binary)
+    client.create({"name": "new"} | SPEC)
     store("second")
-    assert landed("first", "a") == scoped("b") == LEGACY
+    assert landed("first", "a") == scoped("b") == SPARK
 
     # The baseline takes over what this release has stored.
-    replace_coordinators(BASELINE)
+    replace(nodes, META, BASELINE)
     client.apply("new", ROWS)
-    assert (ids("new"), landed("second", "c")) == (SPARK, LEGACY)
+    assert ids("new") == landed("second", "c") == SPARK
 
-    for name in META + WORKERS:
-        nodes.replace(name, binary)
+    replace(nodes, META + WORKERS, binary)
     client.run("cluster", "upgrade")
     client.run("table", "alter", "old", "-f", cli.write("old.json", [{"name": "old", "max_rejects": 5} | SPEC]))
     client.apply("old", ROWS)
     store("first", max_rejects=5)
-    store("third")
-    assert ids("old") == landed("first", "d") == LEGACY
-    assert landed("third", "e") == scoped("f") == SPARK
+    assert ids("old") == LEGACY
+    assert landed("first", "d") == scoped("e") == SPARK
+
+
+def test_a_worker_of_the_baseline_keeps_the_safe_defaults(binary, nodes):
+    """Without them, an infinite date becomes NULL."""
+    replace(nodes, META, binary)
+    columns = {"id": "long", "seq": "long", "text": "string", "day": "date"}
+    schema = [{"name": name, "type": kind} for name, kind in columns.items()]
+    nodes.client.create({"name": "t", "keys": ["id"], "sequence_by": "seq", "schema": schema})
+
+    nodes.client.apply("t", [row | {"day": "infinity"} for row in ROWS])
+    assert [row["day"] for row in nodes.client.rows("t")] == ["9999-12-31"] * len(ROWS)

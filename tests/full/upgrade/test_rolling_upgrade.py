@@ -6,7 +6,7 @@ import sys
 import tarfile
 
 import pytest
-from conftest import ROOT, Cluster
+from conftest import ROOT, Cli, Cluster
 from postgres_server import Database, Server
 from upgrade_rig import META, WORKERS, Load, Nodes, versions_by_batch
 
@@ -36,9 +36,10 @@ def db(tmp_path, cli):
 
 
 @pytest.fixture
-def nodes(db, cli, free_port, serve, eventually):
-    """A cluster of the baseline, which can reach `db`."""
+def nodes(request, db, cli, free_port, serve, eventually):
+    """A cluster of the baseline, which can reach `db`. The fixture's parameter gives some nodes other roles."""
     nodes = Nodes(cli, free_port, serve, eventually)
+    nodes.roles |= getattr(request, "param", {})
     (cli.cwd / "landing").mkdir()
     for name in META + WORKERS:
         nodes.start(name, BASELINE)
@@ -155,6 +156,68 @@ def test_a_rolling_upgrade_under_load(order, binary, nodes, db, other_readers):
     assert_exact(nodes, load, other_readers)
 
 
+def apply_export(client, key, column, **options):
+    """Applies a CSV file whose `note` has a NULL marker, and whose last column has this name."""
+    path = client.write(f"export-{key}.csv", f"id,seq,note,{column}\n{key},1,\\N,x\n")
+    return client.run("apply", "exports", path, **options)
+
+
+def accept_two_stops(client):
+    """The table `exports` stops twice, and continues each time because its operator accepts the cause."""
+    client.create({"name": "exports", "keys": ["id"], "sequence_by": "seq"})
+    for key, column, code in (1, "city", "NULL_AS_TEXT"), (2, "town", "COLUMN_SPLIT"):
+        assert code in apply_export(client, key, column, code=1).stderr
+        client.run("table", "acknowledge", "exports", "--code", code)
+        apply_export(client, key, column)
+
+
+def halt_remedy(client):
+    """The remedy of the mirrored table `audit`, if it has failed."""
+    states = client.json("pipeline", "status", "shop")["source_tables"]
+    return next((row["remedy"] for row in states if (row["table"], row["state"]) == ("shop.audit", "failed")), None)
+
+
+@pytest.mark.parametrize("nodes", [{WORKERS[1]: "coordinator,worker"}], ids=["compute node"], indirect=True)
+def test_a_halted_table_stays_halted_and_the_others_continue(binary, nodes, db, eventually, other_readers):
+    client, recopy = nodes.client, "pipeline recopy shop --table shop.audit"
+    db.sql("CREATE TABLE audit (id int PRIMARY KEY); INSERT INTO audit VALUES (1), (2)")
+    load = Load(nodes, db, clients=[BASELINE, binary])
+    load.create_tables(
+        "[{match: public.*, name: 'shop.{table}'}, {match: public.audit, name: shop.audit, on_truncate: fail}]"
+    )
+    released_client = Cli(BASELINE, client.cwd, TIDEGATE_ENDPOINT=client.env["TIDEGATE_ENDPOINT"])
+    accept_two_stops(released_client)
+    eventually(lambda: not db.differences("audit"))
+    db.sql("TRUNCATE audit; INSERT INTO audit VALUES (3)")
+    eventually(lambda: halt_remedy(client))
+    compute_id = nodes.listed()[WORKERS[1]]["node_id"]
+
+    def assert_only_the_halted_table_is_stopped(key):
+        db.sql(f"INSERT INTO audit VALUES ({key})")
+        load.advance()
+        apply_export(client, key, "town")
+        assert recopy in eventually(lambda: halt_remedy(client))
+        assert client.rows("shop.audit") == [{"id": 1}, {"id": 2}]
+
+    with load.running():
+        assert_only_the_halted_table_is_stopped(10)
+        leader = nodes.leader()
+        for key, name in enumerate([*WORKERS, *(name for name in META if name != leader), leader], 11):
+            nodes.replace(name, binary)
+            assert_only_the_halted_table_is_stopped(key)
+        client.run("cluster", "upgrade")
+        assert_only_the_halted_table_is_stopped(20)
+
+    assert_exact(nodes, load, other_readers)
+    compute = nodes.listed()[WORKERS[1]]
+    assert (compute["node_id"], compute["roles"]) == (compute_id, ["coordinator", "worker"])
+    assert [row["id"] for row in client.rows("exports")] == [1, 2, *range(10, 16), 20]
+    # The acceptance of a rename covered only that rename.
+    assert "COLUMN_SPLIT" in apply_export(client, 21, "place", code=1).stderr
+    client.run(*recopy.split())
+    eventually(lambda: not db.differences("audit"))
+
+
 def test_a_new_node_waits_until_the_released_cluster_has_its_latest_protocol(binary, cli, serve, eventually):
     with tarfile.open(ROOT / "tests/e2e/released/format-1/data.tar.xz") as archive:
         archive.extractall(cli.cwd)
@@ -165,11 +228,15 @@ def test_a_new_node_waits_until_the_released_cluster_has_its_latest_protocol(bin
         options = ["--config", f"cluster/node{number}.json", "--lake", "cluster/lake"]
         cluster.nodes[number] = serve(*options, data=f"cluster/node{number}", port=port)
     cluster.wait(workers=3)
-    assert cluster.status()["protocol"] == 5
+    eventually(lambda: cluster.status()["protocol"] == 11)
 
     cli.binary = binary
+    checker = Cli(binary, cli.cwd, TIDEGATE_ENDPOINT=cluster.nodes[0].endpoint)
+    [finding] = checker.json("upgrade", "--check")["findings"]
+    assert (finding["effect"], finding["subject"]) == ("refuses", "the cluster")
     worker = cluster.start_worker("worker", lake="cluster/lake", wait=False)
     eventually(lambda: "run `tidegate cluster upgrade` on that node" in worker.log.read_text())
     assert len(cluster.status()["nodes"]) == 3
     cluster.nodes[0].run("cluster", "upgrade")
     cluster.wait(workers=4)
+    assert checker.json("upgrade", "--check") == {"findings": []}

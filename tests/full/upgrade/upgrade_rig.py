@@ -26,11 +26,12 @@ class Nodes:
         self.running = {}
         # Additional variables for the nodes that start from now on.
         self.settings = {}
+        self.roles = dict.fromkeys(META, "meta,coordinator") | dict.fromkeys(WORKERS, "worker")
 
     def start(self, name, binary, data=None):
         port, http_port = self.ports[name]
         arguments = ["--peers", ",".join(self.peers), "--lake", "lake", "--http", f"127.0.0.1:{http_port}"]
-        arguments += ["--roles", "meta,coordinator" if name in META else "worker"]
+        arguments += ["--roles", self.roles[name]]
         env = {
             "TIDEGATE_SOURCES_DIRECTORIES": str(self.cli.cwd / "landing"),
             # Every batch of the load is then divided among the workers.
@@ -109,7 +110,7 @@ class Load:
         self.results, self.events = {table: {} for table in self.TABLES}, {table: [] for table in self.TABLES}
         self.counts, self.failures, self.stopping = collections.Counter(), [], threading.Event()
 
-    def create_tables(self):
+    def create_tables(self, mirrored=None):
         schema = [{"name": name, "type": "long"} for name in ("id", "seq")] + [{"name": "batch", "type": "string"}]
         client = Cli(self.clients[0], self.nodes.cli.cwd, TIDEGATE_ENDPOINT=self.nodes.peers[0])
         client.create({"name": "latest", "keys": ["id"], "sequence_by": "seq", "schema": schema})
@@ -119,7 +120,7 @@ class Load:
             "CREATE TABLE notes (n int); ALTER TABLE notes REPLICA IDENTITY FULL;"
             "INSERT INTO accounts SELECT n, 0 FROM generate_series(0, 99) n"
         )
-        client.run("pipeline", "create", "-f", self.db.pipeline(trigger="{interval: 500ms}"))
+        client.run("pipeline", "create", "-f", self.db.pipeline(mirrored, trigger="{interval: 500ms}"))
 
     def batch(self, writer, number):
         # The periods 2, 4 and 3 give every combination of table, client and first endpoint.
