@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use rustls::RootCertStore;
 use rustls::client::verify_server_name;
+use rustls::crypto::{CryptoProvider, aws_lc_rs};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
@@ -22,6 +23,12 @@ use tonic::codegen::http::Uri;
 
 /// Certificates that are remembered as those of nodes: messages of the log come by the thousand.
 const KNOWN_MAX: usize = 1_024;
+
+/// The cryptography of every TLS configuration.
+#[must_use]
+pub fn tls_provider() -> Arc<CryptoProvider> {
+    Arc::new(aws_lc_rs::default_provider())
+}
 
 /// Where a request comes from. The listener adds it to the extensions of each request.
 #[derive(Clone, Debug)]
@@ -62,7 +69,7 @@ impl Trust {
                 .add(certificate)
                 .map_err(|e| invalid().with_source(e))?;
         }
-        let verifier = WebPkiClientVerifier::builder(Arc::new(roots))
+        let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), tls_provider())
             .build()
             .map_err(|e| invalid().with_source(e))?;
         Ok(Self {

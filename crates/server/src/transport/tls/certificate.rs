@@ -4,6 +4,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use tidegate_cluster::links::Certificate;
+use tidegate_rpc::peers::tls_provider;
 use tokio_rustls::rustls::client::WebPkiServerVerifier;
 use tokio_rustls::rustls::client::danger::ServerCertVerifier;
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
@@ -69,12 +70,14 @@ impl NodeCertificate {
     /// Why other nodes would reject the certificate.
     fn fault(&self, endpoint: &str, now_ms: i64) -> Option<String> {
         // Without `tls.peer_ca` there are no verifiers, and no peers.
-        let as_server = WebPkiServerVerifier::builder(Arc::clone(&self.roots))
-            .build()
-            .ok()?;
-        let as_client = WebPkiClientVerifier::builder(Arc::clone(&self.roots))
-            .build()
-            .ok()?;
+        let as_server =
+            WebPkiServerVerifier::builder_with_provider(Arc::clone(&self.roots), tls_provider())
+                .build()
+                .ok()?;
+        let as_client =
+            WebPkiClientVerifier::builder_with_provider(Arc::clone(&self.roots), tls_provider())
+                .build()
+                .ok()?;
         let (leaf, intermediates) = self.chain.split_first()?;
         let name = server_name(&endpoint.parse::<Uri>().ok()?)?;
         let now = UnixTime::since_unix_epoch(Duration::from_millis(now_ms.unsigned_abs()));

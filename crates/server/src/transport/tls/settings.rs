@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use tidegate_change::{Code, Error, Result};
+use tidegate_rpc::peers::tls_provider;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio_rustls::rustls::server::WebPkiClientVerifier;
@@ -28,7 +29,9 @@ impl Settings {
         let key = PrivateKeyDer::from_pem_slice(&read(key)?)
             .map_err(|_| expected("a PEM private key", key))?;
         let server = |verifier, protocol: &[u8]| {
-            let mut server = ServerConfig::builder()
+            let mut server = ServerConfig::builder_with_provider(tls_provider())
+                .with_safe_default_protocol_versions()
+                .map_err(invalid)?
                 .with_client_cert_verifier(verifier)
                 .with_single_cert(chain.clone(), key.clone_key())
                 .map_err(invalid)?;
@@ -43,7 +46,9 @@ impl Settings {
         )?;
         let http = server(verifier(roots(&config.client_ca)?, false)?, b"http/1.1")?;
         let peer_roots = roots(&config.peer_ca)?;
-        let mut outgoing = ClientConfig::builder()
+        let mut outgoing = ClientConfig::builder_with_provider(tls_provider())
+            .with_safe_default_protocol_versions()
+            .map_err(invalid)?
             .with_root_certificates(peer_roots.clone())
             .with_client_auth_cert(chain.clone(), key)
             .map_err(invalid)?;
@@ -61,7 +66,7 @@ fn verifier(roots: RootCertStore, is_required: bool) -> Result<Arc<dyn ClientCer
     if roots.is_empty() {
         return Ok(WebPkiClientVerifier::no_client_auth());
     }
-    let mut builder = WebPkiClientVerifier::builder(Arc::new(roots));
+    let mut builder = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), tls_provider());
     if !is_required {
         builder = builder.allow_unauthenticated();
     }
