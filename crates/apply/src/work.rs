@@ -179,6 +179,8 @@ pub struct Work {
     pub rebuild_index: bool,
     /// Whether it passes an earlier job.
     pub role: BatchRole,
+    /// The causes that do not stop it.
+    pub accepted: tidegate_change::AcceptedCauses,
     /// What the order of its events means.
     pub input_order: InputOrder,
     /// Memory and temporary space; a worker on another machine puts its own in their place.

@@ -3,11 +3,10 @@
 use std::collections::BTreeSet;
 
 use tidegate_change::quoting::printable;
-use tidegate_change::{Code, Error, Result};
+use tidegate_change::{Code, Error, Result, StopRemedy};
 
 /// Problems that an error spells out; the SQL covers all.
 const LISTED_MAX: usize = 12;
-const FIX_PREFIX: &str = "run as an administrator:\n";
 
 /// Something that prevents mirroring.
 #[derive(Debug)]
@@ -34,12 +33,6 @@ impl Problem {
         }
     }
 
-    /// The SQL in an error of [`Self::check`].
-    #[must_use]
-    pub fn fix_of(error: &Error) -> Option<&str> {
-        error.hint()?.strip_prefix(FIX_PREFIX)
-    }
-
     /// Fails with all problems at once.
     ///
     /// # Errors
@@ -54,10 +47,14 @@ impl Problem {
         messages.truncate(LISTED_MAX);
         messages.extend((more > 0).then(|| format!("and {more} more")));
         let error = Error::new(Code::SourceNotReady, printable(&messages.join("; ")));
-        Err(match fixes.is_empty() {
-            true => error,
-            false => error.with_hint(format!("{FIX_PREFIX}{}", fixes.join("\n"))),
-        })
+        if fixes.is_empty() {
+            return Err(error);
+        }
+        let sql = fixes.join("\n");
+        let hint = format!("run as an administrator:\n{sql}");
+        Err(error
+            .with_hint(hint)
+            .with_remedy(StopRemedy::RunSql { sql }))
     }
 }
 

@@ -4,6 +4,8 @@
 use std::error::Error as StdError;
 use std::fmt;
 
+use crate::StopRemedy;
+
 /// Result with this crate's [`Error`].
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
@@ -223,6 +225,7 @@ pub struct Error {
     code: Code,
     message: String,
     hint: Option<String>,
+    remedy: Option<Box<StopRemedy>>,
     source: Option<Box<dyn StdError + Send + Sync>>,
 }
 
@@ -233,14 +236,23 @@ impl Error {
             code,
             message: message.into(),
             hint: None,
+            remedy: None,
             source: None,
         }
     }
 
-    /// Adds what the user can do.
+    /// Adds what the user can do. It replaces an earlier hint together with its remedy.
     #[must_use]
     pub fn with_hint(mut self, hint: impl Into<String>) -> Self {
         self.hint = Some(hint.into());
+        self.remedy = None;
+        self
+    }
+
+    /// Adds the step that the hint names, for programs.
+    #[must_use]
+    pub fn with_remedy(mut self, remedy: impl Into<Option<StopRemedy>>) -> Self {
+        self.remedy = remedy.into().map(Box::new);
         self
     }
 
@@ -268,13 +280,15 @@ impl Error {
         self
     }
 
-    /// A copy with the same code, message and hint, but without the cause.
+    /// A copy with the same code, message, hint and remedy, but without the cause.
     #[must_use]
     pub fn duplicate(&self) -> Self {
-        let copy = Self::new(self.code, self.message.clone());
-        match self.hint() {
-            Some(hint) => copy.with_hint(hint),
-            None => copy,
+        Self {
+            code: self.code,
+            message: self.message.clone(),
+            hint: self.hint.clone(),
+            remedy: self.remedy.clone(),
+            source: None,
         }
     }
 
@@ -320,6 +334,12 @@ impl Error {
     #[must_use]
     pub fn hint(&self) -> Option<&str> {
         self.hint.as_deref()
+    }
+
+    /// The step that the hint names, if a program can take it.
+    #[must_use]
+    pub fn remedy(&self) -> Option<&StopRemedy> {
+        self.remedy.as_deref()
     }
 }
 

@@ -10,6 +10,7 @@
 //! - [`source`]: what decoding yields, [`SourceBatch`].
 //! - [`position`]: what tells the rows of tables without keys apart.
 //! - [`outcome`]: ids, versions, counters and the result of a batch.
+//! - [`stop`]: why a table is stopped, its remedy, and what has been accepted.
 //! - [`view`]: the state and the lag of a materialized view.
 //! - [`clock`]: time and randomness, which always come from outside.
 //! - [`store`]: what is asked of object stores beyond their interface.
@@ -47,6 +48,7 @@ mod snapshot;
 pub mod source;
 pub mod spec;
 pub mod spelling;
+pub mod stop;
 pub mod store;
 pub mod temp_rows;
 pub mod text;
@@ -70,9 +72,8 @@ pub use shared_map::SharedMap;
 pub use snapshot::Snapshot;
 pub use source::SourceBatch;
 pub use spec::TableSpec;
-pub use warning::{
-    AcceptedCauses, LastingWarning, LastingWarnings, Warning, WarningCode, Warnings,
-};
+pub use stop::{AcceptedCauses, StopRemedy};
+pub use warning::{LastingWarning, LastingWarnings, Warning, WarningCode, Warnings};
 
 /// Prefix of every hidden physical column and of every reserved name (R-CL2).
 pub const HIDDEN_PREFIX: &str = "__tidegate_";

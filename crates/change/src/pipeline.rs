@@ -39,7 +39,7 @@ impl Lag {
 }
 
 /// Why a mirrored table is stopped until a command continues it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum HaltCause {
     /// The source was truncated or replaced, and the table has `on_truncate: fail`.

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tidegate_change::{BatchResult, Code, Error, Result};
+use tidegate_rpc::batch::error_of_message;
 use tidegate_rpc::batch::{Snapshot, result_from};
 use tidegate_rpc::job::WAIT_HEADER;
-use tidegate_rpc::status::error_from;
 use tidegate_rpc::time::timestamp;
 use tidegate_rpc::v1;
 use tidegate_rpc::v1::batch_service_client::BatchServiceClient;
@@ -344,12 +344,7 @@ pub(crate) fn outcome_of(batch: v1::Batch) -> Result<BatchResult> {
         (v1::BatchState::Succeeded, Some(result), _) => {
             result_from(&batch.table, &batch.batch_id, result)
         }
-        (v1::BatchState::Failed, _, Some(error)) => Err(error_from(
-            &error.code,
-            &error.message,
-            &error.hint,
-            error.causes,
-        )),
+        (v1::BatchState::Failed, _, Some(error)) => Err(error_of_message(error)),
         (v1::BatchState::Cancelled, _, _) => {
             let message = format!(
                 "table {}: batch {} was cancelled",

@@ -2,7 +2,7 @@
 
 use futures::future::BoxFuture;
 use tidegate_change::{Error, Result};
-use tidegate_rpc::status::error_from;
+use tidegate_rpc::batch::error_of_message;
 use tidegate_rpc::v1;
 
 use crate::client::Client;
@@ -37,10 +37,7 @@ impl Client {
         Box::pin(async move {
             let request = self.request(v1::GetErrorRequest { error_id });
             match diagnostics_service(channel).get_error(request).await {
-                Ok(response) => {
-                    let whole = response.into_inner();
-                    error_from(&whole.code, &whole.message, &whole.hint, whole.causes)
-                }
+                Ok(response) => error_of_message(response.into_inner()),
                 Err(status) => {
                     let hint = format!(
                         "{}\nthis error is truncated; failed to fetch the rest: {}",

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use tidegate_change::{Code, Error, Result};
-use tidegate_rpc::status::error_from;
+use tidegate_rpc::batch::error_of_message;
 use tidegate_rpc::v1;
 use tidegate_rpc::v1::submit_job_request::Work;
 
@@ -100,12 +100,7 @@ impl Client {
                 Code::Cancelled,
                 format!("table {}: job {job_id} was cancelled", job.table),
             )),
-            (_, Some(error)) => Err(error_from(
-                &error.code,
-                &error.message,
-                &error.hint,
-                error.causes.clone(),
-            )),
+            (_, Some(error)) => Err(error_of_message(error.clone())),
             _ => Ok(job),
         }
     }
@@ -122,7 +117,7 @@ impl Client {
                 if let Ok(job) = self.job(job_id).await
                     && let Some(error) = job.outage
                 {
-                    return error_from(&error.code, &error.message, &error.hint, error.causes);
+                    return error_of_message(error);
                 }
             }
         };

@@ -43,7 +43,7 @@ pub use put::{SentFile, SentInput};
 pub use rows::BatchStream;
 pub use sql::SqlOutput;
 pub use tables::{TablePage, VersionPage};
-pub use tidegate_change::{ReadConsistency, WarningCode};
+pub use tidegate_change::{ReadConsistency, StopRemedy, WarningCode};
 pub use tidegate_rpc::batch::{Snapshot, json_from, result_from, version_from};
 pub use tidegate_rpc::flight;
 pub use tidegate_rpc::job::{

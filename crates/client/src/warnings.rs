@@ -10,27 +10,23 @@ use crate::repeat::Repeat;
 use crate::services::pipeline_service;
 
 impl Client {
-    /// Removes and returns a table's warnings with one of the codes, or all if no code is given.
+    /// Removes a table's warnings with one of the codes, or all if no code is given, and accepts its stops with those codes.
     ///
     /// # Errors
     /// `TABLE_NOT_FOUND`.
-    pub async fn acknowledge_table_warnings(
+    pub async fn acknowledge_table(
         &self,
-        table: &str,
-        codes: &[String],
-    ) -> Result<Vec<LastingWarning>> {
+        request: &v1::AcknowledgeTableWarningsRequest,
+    ) -> Result<v1::AcknowledgeTableWarningsResponse> {
         let response = self.call(Repeat::Always, |channel| async move {
-            let request = self.request(v1::AcknowledgeTableWarningsRequest {
-                table: table.to_owned(),
-                codes: codes.to_vec(),
-            });
+            let request = self.request(request.clone());
             let mut service = TableServiceClient::new(channel);
             service.acknowledge_table_warnings(request).await
         });
-        Ok(convert_warnings(response.await?.into_inner().warnings))
+        Ok(response.await?.into_inner())
     }
 
-    /// The same for the warnings of a pipeline that belong to none of its tables.
+    /// Removes and returns the warnings of a pipeline that belong to none of its tables.
     ///
     /// # Errors
     /// `NOT_FOUND`.

@@ -1,6 +1,6 @@
 //! Keeps the files that are still being written out of a batch, and rejects a snapshot that visibly lacks some.
 
-use tidegate_change::{Code, Error, Result};
+use tidegate_change::{Code, Error, Result, StopRemedy};
 use tidegate_decode::{
     STAGING_DIRECTORY, SUCCESS_MARKER, is_unfinished, looks_empty, missing_parts,
 };
@@ -45,7 +45,7 @@ impl FileSelection {
             let message = format!("source {source}: {name} is still being written");
             return Err(Error::new(Code::InvalidRecord, message).with_hint(
                 "wait until it is renamed, or remove it; a snapshot without it would delete its rows",
-            ));
+            ).with_remedy(StopRemedy::RETRY));
         }
         files.retain(|(name, _)| !is_unfinished(name));
         let is_empty =

@@ -48,6 +48,7 @@ pub use embedded::columns::with_column_change;
 pub use embedded::host_node::HostNode;
 pub use embedded::recovery::RecoveredTable;
 pub use embedded::sink::{Sink, TableBatch};
+pub use embedded::stops::{StopNotes, StopReader, TableProblems};
 pub use embedded::upkeep::VerifyOptions;
 pub use embedded::upkeep::optimize::Optimized;
 pub use embedded::{OpenOptions, TableEngine, statements};

@@ -1,17 +1,15 @@
 //! Results and progress of batches as messages, and back.
 
-use std::sync::Arc;
-
 use arrow::array::ArrayRef;
 use arrow::datatypes::DataType;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tidegate_change::{
-    BatchId, BatchResult, Counters, Digest, Error, ExpectationCounts, Result, TableSpec,
-    TableVersion, Warning,
+    BatchId, BatchResult, Counters, Digest, Error, ExpectationCounts, Result, StopRemedy,
+    TableSpec, TableVersion, Warning,
 };
 
-use crate::status::causes_of;
+use crate::status::{causes_of, error_from};
 use crate::{time, v1};
 
 /// Marks a client's batch as a complete snapshot. Values are text, as on the command line; a struct is a JSON object.
@@ -151,6 +149,7 @@ impl From<Warning> for v1::BatchWarning {
             column: warning.column,
             position: warning.position,
             count: warning.count,
+            remedy: warning.remedy,
         }
     }
 }
@@ -163,6 +162,7 @@ impl From<v1::BatchWarning> for Warning {
             column: warning.column,
             position: warning.position,
             count: warning.count,
+            remedy: warning.remedy,
         }
     }
 }
@@ -178,13 +178,27 @@ pub fn result_to_json(result: &BatchResult) -> Result<Value> {
 
 /// The message of why a batch failed.
 #[must_use]
-pub fn error_message(error: &Arc<Error>) -> v1::BatchError {
+pub fn error_message(error: &Error) -> v1::BatchError {
     v1::BatchError {
         code: error.code().as_str().to_owned(),
         message: error.to_string(),
         hint: error.hint().unwrap_or_default().to_owned(),
         causes: causes_of(error),
+        remedy: error.remedy().map(StopRemedy::to_json),
     }
+}
+
+/// The reverse of [`error_message`].
+#[must_use]
+pub fn error_of_message(message: v1::BatchError) -> Error {
+    let remedy = message.remedy.as_deref().and_then(StopRemedy::from_json);
+    error_from(
+        &message.code,
+        &message.message,
+        &message.hint,
+        message.causes,
+    )
+    .with_remedy(remedy)
 }
 
 /// A version as messages hold it.

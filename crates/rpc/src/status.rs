@@ -1,6 +1,6 @@
 //! Errors as gRPC statuses with details, and back: the one place where codes meet.
 //!
-//! A status carries `ErrorInfo` (reason = the code, domain `tidegate`, the hint in its metadata), `RetryInfo`
+//! A status carries `ErrorInfo` (reason = the code, domain `tidegate`, the hint and the remedy in its metadata), `RetryInfo`
 //! where another try may succeed, `BadRequest` where a field of the request is at fault, and the causes as
 //! `DebugInfo`.
 
@@ -9,7 +9,7 @@ use std::error::Error as StdError;
 use std::fmt;
 use std::time::Duration;
 
-use tidegate_change::{Code, Error, Kind};
+use tidegate_change::{Code, Error, Kind, StopRemedy};
 use tonic::Status;
 use tonic_types::{ErrorDetails, StatusExt};
 
@@ -17,6 +17,10 @@ use tonic_types::{ErrorDetails, StatusExt};
 pub const DOMAIN: &str = "tidegate";
 /// Metadata of `ErrorInfo`: what the caller can do.
 const HINT: &str = "hint";
+/// Metadata of `ErrorInfo`: the step that the hint names, as JSON.
+const REMEDY: &str = "remedy";
+/// A longer remedy, such as a script, is left out so that the headers stay within the limit of every client.
+const REMEDY_BYTES_MAX: usize = 600;
 /// Metadata of `ErrorInfo`: where the leader is, for `NOT_LEADER`.
 const LEADER: &str = "leader_endpoint";
 /// Metadata of `ErrorInfo`: the id under which the node keeps an error whose text was truncated.
@@ -49,14 +53,15 @@ pub fn status_of_field(field: &str, error: &Error) -> Status {
     Status::with_error_details(grpc_code(error.code()), text, details)
 }
 
-/// Whether a status has only a part of the error's message or hint.
+/// Whether a status has only a part of the error's message or hint, or lacks its remedy.
 #[must_use]
 pub fn is_truncated(error: &Error) -> bool {
-    error
+    let longest = error
         .to_string()
         .len()
-        .max(error.hint().map_or(0, str::len))
-        > TEXT_BYTES_MAX
+        .max(error.hint().map_or(0, str::len));
+    let remedy = error.remedy().map(StopRemedy::to_json);
+    longest > TEXT_BYTES_MAX || remedy.is_some_and(|text| text.len() > REMEDY_BYTES_MAX)
 }
 
 /// The status of an error whose whole text `GetError` returns for this id.
@@ -134,9 +139,12 @@ pub fn error_of(status: &Status) -> Error {
         .and_then(|info| Code::from_name(&info.reason))
         .unwrap_or_else(|| nearest_code(status.code()));
     let mut error = Error::new(code, status.message());
-    if let Some(hint) = info.and_then(|info| info.metadata.get(HINT).cloned()) {
+    let metadata = info.map(|info| info.metadata).unwrap_or_default();
+    if let Some(hint) = metadata.get(HINT) {
         error = error.with_hint(hint);
     }
+    let remedy = metadata.get(REMEDY);
+    error = error.with_remedy(remedy.and_then(|text| StopRemedy::from_json(text)));
     let causes = status
         .get_details_debug_info()
         .map(|info| info.stack_entries);
@@ -208,10 +216,13 @@ impl StdError for Cause {
 fn details_of(error: &Error) -> ErrorDetails {
     let mut details = ErrorDetails::new();
     let hint = error.hint().map(|hint| (HINT.to_owned(), shortened(hint)));
+    let remedy = error.remedy().map(StopRemedy::to_json);
+    let remedy = remedy.filter(|text| text.len() <= REMEDY_BYTES_MAX);
+    let remedy = remedy.map(|text| (REMEDY.to_owned(), text));
     details.set_error_info(
         error.code().as_str(),
         DOMAIN,
-        hint.into_iter().collect::<HashMap<_, _>>(),
+        hint.into_iter().chain(remedy).collect::<HashMap<_, _>>(),
     );
     if is_worth_a_retry(error.code()) {
         details.set_retry_info(Some(RETRY_DELAY));
@@ -299,6 +310,9 @@ mod tests {
         let inner = std::io::Error::other("the disk");
         let error = Error::new(Code::BatchContentMismatch, "table t: the batch id was used")
             .with_hint("use another id")
+            .with_remedy(StopRemedy::NewEpoch {
+                table: "t".to_owned(),
+            })
             .with_source(inner);
         let status = status_of(&error);
         assert_eq!(status.code(), tonic::Code::FailedPrecondition);
@@ -308,6 +322,7 @@ mod tests {
         assert_eq!(back.code(), error.code());
         assert_eq!(back.to_string(), error.to_string());
         assert_eq!(back.hint(), error.hint());
+        assert_eq!(back.remedy(), error.remedy());
         assert_eq!(back.source().unwrap().to_string(), "the disk");
     }
 

@@ -1,6 +1,7 @@
-//! Lasting warnings as messages, and back.
+//! Lasting warnings and stops as messages, and back.
 
-use tidegate_change::{LastingWarning, Warning};
+use tidegate_change::stop::TableStop;
+use tidegate_change::{LastingWarning, StopRemedy, Warning};
 
 use crate::{time, v1};
 
@@ -30,7 +31,37 @@ impl From<v1::LastingWarning> for LastingWarning {
                 column: message.column,
                 position: message.position,
                 count: message.count,
+                remedy: None,
             },
+        }
+    }
+}
+
+impl From<TableStop> for v1::TableStop {
+    fn from(stop: TableStop) -> Self {
+        let error = v1::BatchError {
+            code: stop.code,
+            message: stop.message,
+            hint: stop.hint,
+            causes: Vec::new(),
+            remedy: stop.remedy.as_ref().map(StopRemedy::to_json),
+        };
+        Self {
+            error: Some(error),
+            pipeline: stop.pipeline,
+        }
+    }
+}
+
+impl From<v1::TableStop> for TableStop {
+    fn from(message: v1::TableStop) -> Self {
+        let error = message.error.unwrap_or_default();
+        Self {
+            code: error.code,
+            message: error.message,
+            hint: error.hint,
+            remedy: error.remedy.as_deref().and_then(StopRemedy::from_json),
+            pipeline: message.pipeline,
         }
     }
 }

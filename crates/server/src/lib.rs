@@ -36,8 +36,8 @@ pub use tidegate_engine::{
     ApplyOptions, BatchObserver, BatchPhase, BatchProgress, CatalogStatus, ConflictCounts,
     ErasureSearch, FileFormat, FileSelection, HistoryLine, IcebergStatus, KeyRangeInfo, Lake,
     Limits, LocalFile, LocalInput, OpenOptions, Optimized, ProducerSequence, Reader,
-    RecoveredTable, RefreshMetrics, RemoteStores, Restored, SourceArgument, StorageMeter,
-    TableCheck, TableCondition, TableDescription, TableEngine, TableListing, VacuumReport,
-    VerifyOptions, iceberg_name, lineage, local_files, memory, open_ticket, stores,
+    RecoveredTable, RefreshMetrics, RemoteStores, Restored, SourceArgument, StopNotes,
+    StorageMeter, TableCheck, TableCondition, TableDescription, TableEngine, TableListing,
+    VacuumReport, VerifyOptions, iceberg_name, lineage, local_files, memory, open_ticket, stores,
     with_column_change,
 };

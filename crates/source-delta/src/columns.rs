@@ -163,7 +163,7 @@ async fn check_converted(
     columns: &[String],
 ) -> Result<()> {
     let message = "the source converted this column's numbers without feed rows, so old and new rows can write one number \
-                   differently; drop the table to reload it";
+                   differently";
     for name in columns {
         let code = match target_column(stored, name) {
             Some(own) if own.type_name == "string" && stored.spec.keys.contains(&own.name) => {
@@ -172,7 +172,9 @@ async fn check_converted(
             None if session.transform_of(table).is_none() => continue,
             _ => WarningCode::SourceColumnDiverged,
         };
-        let warning = Warning::new(code, message).in_column(name);
+        let warning = Warning::new(code, message)
+            .with_remedy(crate::restore::RELOAD)
+            .in_column(name);
         session.stop_or_warn(table, warning).await?;
     }
     Ok(())

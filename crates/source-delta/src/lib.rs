@@ -193,11 +193,11 @@ async fn advance(session: &mut Session, origin: &Origin, source: &str) -> Result
     let mut mirrors = Vec::new();
     for table in tables
         .iter()
-        .filter(|table| session.is_due(table))
+        .filter(|table| session.stops().is_due(table))
         .collect::<Vec<_>>()
     {
         match read(session, origin, table).await {
-            Ok(None) => session.succeed(table),
+            Ok(None) => session.stops_mut().succeed(table),
             Ok(Some(step)) => {
                 let is_empty = step.delivery.is_none();
                 steps.insert(table, (step.next, step.events, is_empty));
@@ -217,7 +217,7 @@ async fn advance(session: &mut Session, origin: &Origin, source: &str) -> Result
                 } else {
                     error
                 };
-                session.fail(table, &error);
+                session.stops_mut().fail(table, &error);
             }
         }
     }
@@ -234,7 +234,7 @@ async fn advance(session: &mut Session, origin: &Origin, source: &str) -> Result
         if let Some((next, ..)) =
             step.filter(|(.., is_empty)| *is_empty || committed.contains(table))
         {
-            session.succeed(table);
+            session.stops_mut().succeed(table);
             progress::of_table(session, table).feed = Some((origin.id.clone(), next));
             has_advanced = true;
         }

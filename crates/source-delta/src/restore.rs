@@ -21,6 +21,9 @@ use crate::columns::ColumnChanges;
 use crate::events::{REMOVALS, has_type};
 use crate::origin::{KeyScan, Origin};
 
+/// The remedy for values that the source has changed without feed rows.
+pub(crate) const RELOAD: &str = "drop the table to reload it, which discards its history and the rows that the source no longer has";
+
 /// Whether a table must read all rows again for these changes. If it cannot, it stops.
 pub(crate) async fn needs_reread(
     session: &mut Session,
@@ -47,7 +50,7 @@ pub(crate) async fn needs_reread(
         _ => WarningCode::StaleValues,
     };
     let message = "the source renamed or dropped a nested field, exchanged names or restored a version, which changes \
-                   values without feed rows; drop the table to reload it";
+                   values without feed rows";
     for name in changes
         .restored
         .iter()
@@ -55,7 +58,12 @@ pub(crate) async fn needs_reread(
         .filter(is_stored)
     {
         session
-            .stop_or_warn(table, Warning::new(code, message).in_column(name))
+            .stop_or_warn(
+                table,
+                Warning::new(code, message)
+                    .with_remedy(RELOAD)
+                    .in_column(name),
+            )
             .await?;
     }
     Ok(false)

@@ -28,7 +28,9 @@ impl FileReader<'_> {
             .session
             .tables()
             .into_iter()
-            .filter(|table| !self.session.is_due(table) || self.snapshot_tables.contains(table))
+            .filter(|table| {
+                !self.session.stops().is_due(table) || self.snapshot_tables.contains(table)
+            })
             .collect();
         let (mut selected, mut bytes) = (Vec::new(), 0);
         for pending in files
@@ -144,7 +146,7 @@ impl FileReader<'_> {
                         return Err(error);
                     }
                     Err(error) => {
-                        self.session.fail(&table, &error);
+                        self.session.stops_mut().fail(&table, &error);
                         continue;
                     }
                 };
@@ -203,14 +205,14 @@ impl FileReader<'_> {
         mut planned: BTreeMap<String, (Delivery, Vec<String>)>,
     ) -> Result<()> {
         let mut deliveries = BTreeMap::new();
-        planned.retain(|table, _| self.session.is_due(table));
+        planned.retain(|table, _| self.session.stops().is_due(table));
         for (table, (mut delivery, entries)) in planned {
             match self.record(&table, &delivery.keys, entries).await {
                 Ok(head) => {
                     delivery.positions.insert(LEDGER.to_owned(), head);
                     deliveries.insert(table, delivery);
                 }
-                Err(error) => self.session.fail(&table, &error),
+                Err(error) => self.session.stops_mut().fail(&table, &error),
             }
         }
         self.commit(deliveries).await
@@ -313,7 +315,7 @@ impl FileReader<'_> {
     /// Reports an unreadable file for its tables or, if they are unknown, for the pipeline.
     fn fail_file(&mut self, pending: &mut Pending, error: &Error) {
         for (table, _) in self.needs(pending) {
-            self.session.fail(&table, error);
+            self.session.stops_mut().fail(&table, error);
         }
         if pending.sources.is_none() {
             let failure = Failure::from(error);

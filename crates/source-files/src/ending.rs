@@ -143,10 +143,15 @@ pub(crate) async fn compare(
             })
             && !is_line_break(next)
         {
-            let message = "a file grew after its partial last line was applied, which may have left a row with a \
-                           cut key or value; restore the table to the version before that file, which is then applied whole";
+            let cause = "a file grew after its partial last line was applied, which may have left a row with a cut key or value";
+            let remedy = "restore the table to the version before that file, which undoes all later changes of its rows; \
+                          the pipeline then applies that file whole, and its later files again";
             let position = format!("{} byte {bytes}", file.name);
-            warning = Some(Warning::new(WarningCode::PartialRecord, message).at(position));
+            warning = Some(
+                Warning::new(WarningCode::PartialRecord, cause)
+                    .with_remedy(remedy)
+                    .at(position),
+            );
             entries.push(format!("{prefix}{entry}\treported"));
         }
     }

@@ -55,17 +55,17 @@ impl FileReader<'_> {
         let (mut deliveries, mut has_advanced) = (BTreeMap::new(), false);
         for (table, source) in tables {
             let planned = match self.grouping(&table, &source).await {
-                Ok(Some(grouping)) if self.session.is_due(&table) => {
+                Ok(Some(grouping)) if self.session.stops().is_due(&table) => {
                     self.next_export(&table, &grouping, &mut files, ready).await
                 }
-                Err(error) if self.session.is_due(&table) => Err(error),
+                Err(error) if self.session.stops().is_due(&table) => Err(error),
                 _ => continue,
             };
             match planned {
                 Ok(Next::Wait) => {}
                 Ok(Next::Skip) => has_advanced = true,
                 Ok(Next::Apply(delivery)) => drop(deliveries.insert(table, *delivery)),
-                Err(error) => self.session.fail(&table, &error),
+                Err(error) => self.session.stops_mut().fail(&table, &error),
             }
         }
         has_advanced |= !deliveries.is_empty();
@@ -248,8 +248,14 @@ impl FileReader<'_> {
             if !is_abandoned {
                 return Ok(self.wait_for_parts(table, &parts.export, &flaw));
             }
-            let message = format!("the export {}; {}", flaw.cause, flaw.remedy);
-            let warning = Warning::new(WarningCode::IncompleteExport, message);
+            let effect = if flaw.has_lost_parts {
+                "accepting it skips the export"
+            } else {
+                "accepting it deletes every row that the export lacks"
+            };
+            let cause = format!("the export {}", flaw.cause);
+            let warning = Warning::new(WarningCode::IncompleteExport, cause)
+                .with_remedy(format!("{}; {effect}", flaw.remedy));
             let warning = warning.at(format!("version {}", parts.export.version));
             self.session.stop_or_warn(table, warning).await?;
             if flaw.has_lost_parts {

@@ -238,7 +238,7 @@ impl<'a> FileReader<'a> {
         let Some(state) = self
             .session
             .stored(table)
-            .filter(|_| !is_current && self.session.is_due(table))
+            .filter(|_| !is_current && self.session.stops().is_due(table))
         else {
             return Ok(());
         };
@@ -258,7 +258,7 @@ impl<'a> FileReader<'a> {
         };
         match loading.await {
             Ok(ledger) => drop(self.ledgers.insert(table.to_owned(), ledger)),
-            Err(error) => self.session.fail(table, &error),
+            Err(error) => self.session.stops_mut().fail(table, &error),
         }
         Ok(())
     }
@@ -493,7 +493,7 @@ impl<'a> FileReader<'a> {
         }
         for table in &tables {
             if self.session.progress(table).lag.pending == 0 {
-                self.session.succeed(table);
+                self.session.stops_mut().succeed(table);
             }
         }
         self.session.checkpoint.error = self

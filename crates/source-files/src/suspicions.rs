@@ -100,15 +100,19 @@ impl FileReader<'_> {
                 }) {
                     continue;
                 }
-                let message = "an applied full load was replaced by an empty one, which deletes no rows; resync \
-                               the table with --snapshot-position";
-                let warning = Warning::new(WarningCode::SecondSnapshot, message).at(&*file.name);
+                let cause =
+                    "an applied full load was replaced by an empty one, which deletes no rows";
+                let remedy = "resync the table with --snapshot-position, which deletes every row that \
+                              the snapshot lacks";
+                let warning = Warning::new(WarningCode::SecondSnapshot, cause)
+                    .with_remedy(remedy)
+                    .at(&*file.name);
                 if let Err(error) = self.session.stop_or_warn(&target.name, warning).await {
-                    self.session.fail(&target.name, &error);
+                    self.session.stops_mut().fail(&target.name, &error);
                     self.emptied_loads.insert(file.name.clone(), file.clone());
                 } else if let Some(ledger) = self.ledgers.get_mut(&target.name) {
                     ledger.defer(vec![entry.clone()]);
-                    self.session.succeed(&target.name);
+                    self.session.stops_mut().succeed(&target.name);
                 }
             }
         }

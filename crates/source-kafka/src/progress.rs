@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
-use tidegate_change::Warning;
 use tidegate_engine::monitoring::PartitionLagView;
 use tidegate_rpc::v1;
 use tidegate_stream::checkpoint::{
@@ -35,10 +34,7 @@ pub(crate) struct LogTableProgress {
     /// Where a seek moved the table before it existed.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) floors: BTreeMap<String, i64>,
-    /// The warnings that keep the table from committing, until they are accepted or a seek moves it.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub(crate) stops: Vec<Warning>,
-    /// The end of each partition when a seek ended such a stop. Compaction below it does not stop the table again.
+    /// The end of each partition when a seek or an acceptance ended a noticed stop. Compaction below it does not stop the table again.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) accepted_ends: BTreeMap<String, i64>,
 }

@@ -101,6 +101,7 @@ pub(crate) fn in_sql_terms(error: Error) -> Error {
         &new_hint,
         causes_of(&error),
     )
+    .with_remedy(error.remedy().cloned())
 }
 
 pub(crate) fn reworded(text: &str) -> String {

@@ -210,6 +210,9 @@ def warnings_page(reference: Json, links: Links) -> Iterator[str]:
     yield WARNINGS
     for warning in sorted(reference["warnings"], key=lambda warning: warning["name"]):
         yield from [f"## {warning['name']}", links.add(warning["name"], warning["description"])]
+        if warning["stops_table"]:
+            term = "stays for its column or source" if warning["stays_accepted"] else "covers one occurrence"
+            yield f"An [acceptance](../troubleshooting.md#accept-a-stop) {term}."
 
 
 def variants(schema: Json) -> Iterator[Json]:

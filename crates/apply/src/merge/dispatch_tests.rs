@@ -52,6 +52,7 @@ impl Table {
     async fn apply(&self, index: u64, events: &[String], limits: Limits) -> (Self, Manifest) {
         let work = Work {
             role: Default::default(),
+            accepted: Default::default(),
             input_order: Default::default(),
             ancestors: Vec::new(),
             source_snapshot: None,

@@ -50,10 +50,9 @@ pub(super) fn format_hint(
 
 /// Replaces the hint of an error that the input caused.
 pub(super) fn explained(error: Error, hint: impl FnOnce() -> Option<String>) -> Error {
-    match matches!(error.kind(), Kind::Invalid | Kind::Unsupported)
-        .then(hint)
-        .flatten()
-    {
+    let is_unexplained =
+        matches!(error.kind(), Kind::Invalid | Kind::Unsupported) && error.remedy().is_none();
+    match is_unexplained.then(hint).flatten() {
         Some(hint) => error.with_hint(hint),
         None => error,
     }

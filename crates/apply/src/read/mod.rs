@@ -19,6 +19,7 @@ pub(crate) mod matches;
 mod mismatch;
 pub(crate) mod order;
 pub(crate) mod privacy;
+mod resyncs;
 pub(crate) mod scope;
 mod seed;
 pub(crate) mod settle;

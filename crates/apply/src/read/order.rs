@@ -62,6 +62,11 @@ impl ReadOrder {
         self.before.latest_commit_ms()
     }
 
+    /// The sequence of the table's latest truncate or resync.
+    pub(super) fn latest_resync(&self) -> Option<&Value> {
+        self.truncate.as_ref()
+    }
+
     /// The order that the batch needs, and its outcome. The outcome is final only if the order equals this one.
     pub(super) fn settle(&self, spec: &TableSpec, observed: &Observed) -> Result<(Self, Advance)> {
         if let Some(state) = self.before.begin_epoch(spec, observed) {

@@ -17,6 +17,7 @@ use tidegate_privacy::guard::guard_columns;
 
 use super::mismatch::explained;
 use super::privacy;
+use super::resyncs;
 use super::source_changes;
 use super::text_sequence::{self, TextOrder};
 use crate::events::reject::refusal;
@@ -162,7 +163,12 @@ pub(crate) fn settle(spec: &ReadSpec, mut summaries: Vec<ReadSummary>) -> Result
     let (stored, latest_ms) = (spec.stored.as_deref(), spec.order.latest_commit_ms());
     let mut columns = findings.column_warnings(stored, &spec.resolved, latest_ms);
     columns.extend_from_slice(&spec.conversion_warnings);
-    for warning in advance.warnings.into_iter().chain(columns).chain(text) {
+    for warning in advance.warnings {
+        if !resyncs::covers_load(spec, &warning, advance.load_start_ms)? {
+            all.warnings.push(warning);
+        }
+    }
+    for warning in columns.into_iter().chain(text) {
         all.warnings.push(warning);
     }
     source_changes::follow(spec, &findings, &mut ddl, &mut all)?;

@@ -4,6 +4,7 @@ use tidegate_change::spec::SchemaEvolution;
 use tidegate_change::{Result, Warning, WarningCode};
 use tidegate_decode::{DdlMemory, Findings};
 
+use super::resyncs;
 use super::spec::ReadSpec;
 use super::summary::ReadSummary;
 
@@ -37,8 +38,13 @@ pub(super) fn follow(
             _ => true,
         });
     let effects = findings.table_effects(resolved, memory)?;
-    for warning in shape.into_iter().chain(effects.warnings) {
+    for warning in shape {
         all.warnings.push(warning);
+    }
+    for (warning, sequence) in effects.warnings {
+        if !resyncs::covers_ddl(spec, &warning, sequence.as_ref())? {
+            all.warnings.push(warning);
+        }
     }
     for (source, sequence) in effects.truncates {
         match source {

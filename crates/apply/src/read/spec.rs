@@ -59,7 +59,7 @@ pub struct ReadSpec {
     /// This is always true. A worker of release 0.8.0 reads a missing field as false and silently uses older defaults,
     /// so the field is sent while protocol 12 can be active.
     #[serde(default)]
-    has_safe_defaults: bool,
+    pub(crate) has_safe_defaults: bool,
     /// Set if the source's order breaks ties.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) input_order: Option<InputOrder>,
@@ -153,9 +153,7 @@ impl ReadSpec {
             deliveries: Deliveries::load(work).await?,
             ddl: work.snapshot.domain(DDL_DOMAIN)?,
             input_order: super::tie_plan::input_order(work),
-            accepted: can_stop(work)
-                .then(|| work.snapshot.domain(Domain::AcceptedCauses))
-                .transpose()?,
+            accepted: can_stop(work).then(|| work.accepted.clone()),
             ..Self::new(work.resolved.clone(), &work.snapshot).for_batch(work)?
         };
         super::blank_snapshot::require_content(work).await?;

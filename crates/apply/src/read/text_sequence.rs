@@ -313,8 +313,11 @@ pub(super) fn decide(spec: &ReadSpec, batch: &SequenceForms) -> Result<TextOrder
         return Ok(TextOrder::Kept(Vec::new()));
     };
     let accepted = spec.accepted.as_ref();
-    let may_convert = (stored.is_empty || spec.can_convert_text)
-        && accepted.is_some_and(|causes| !causes.contains(WarningCode::TextSequence));
+    let code = WarningCode::TextSequence.as_str();
+    let may_convert = |name: &str| {
+        (stored.is_empty || spec.can_convert_text)
+            && accepted.is_some_and(|causes| !causes.contains(code, name))
+    };
 
     let mut typed = resolved.clone();
     let mut changes = Vec::new();
@@ -330,7 +333,8 @@ pub(super) fn decide(spec: &ReadSpec, batch: &SequenceForms) -> Result<TextOrder
         }
 
         let is_ordered = forms.sort_as_text() || (*position > 0 && forms.are_identifiers());
-        let should_convert = may_convert && (!is_ordered || (stored.is_empty && forms.may_vary()));
+        let should_convert =
+            may_convert(name) && (!is_ordered || (stored.is_empty && forms.may_vary()));
         let converted = match forms.value_type().filter(|_| should_convert) {
             Some(data_type) => with_member(&typed, *position, data_type, &stored.watermark)?,
             None => None,
@@ -387,11 +391,12 @@ fn rewritten() -> Warning {
 }
 
 fn unordered() -> Warning {
-    let message = "the sequence would compare as text, which misorders values of different widths or time zones, and \
-                   dates that do not start with the year; if the order of the text is right, declare this column as string \
-                   with `tidegate table alter`; otherwise create the table again, and declare it as a number, or as a \
-                   timestamp with its `format`";
-    Warning::new(WarningCode::TextSequence, message)
+    let cause = "the sequence would compare as text, which misorders values of different widths or time zones, and \
+                 dates that do not start with the year";
+    Warning::new(WarningCode::TextSequence, cause).with_remedy(
+        "if the order of the text is right, declare this column as string with `tidegate table alter`; otherwise load \
+         a new table that declares it as a number, or as a timestamp with its `format`",
+    )
 }
 
 #[cfg(test)]

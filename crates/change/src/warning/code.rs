@@ -35,7 +35,7 @@ crate::codes::documented_codes! {
     /// The dump of a resync lacks a column, whose stored values were kept.
     ColumnNotResynced = "COLUMN_NOT_RESYNCED";
     /// Within one batch, the source's DDL gave a column's name to another column, so rows would keep the earlier values.
-    /// It stops the table. Acknowledge it, and snapshot the source table again.
+    /// It stops the table. Accept it, and snapshot the source table again with `source.on_resnapshot: sync`.
     ColumnReused = "COLUMN_REUSED";
     /// The first column of a CSV file has values but no name, or an undeclared Parquet column has a type that Delta lacks.
     /// That stops the table. It is only a warning if a Delta source has a `void` column, or a mirror leaves out a
@@ -218,13 +218,13 @@ crate::codes::documented_codes! {
     /// Drop the table to copy it again.
     RevealingRowId = "REVEALING_ROW_ID";
     /// The source removed rows without events, as by dropping a partition, and the table cannot tell which. It stops the
-    /// table. Acknowledge it, and resync the table.
+    /// table until you resync it at the position that the hint names.
     RowsRemain = "ROWS_REMAIN";
     /// A scoped snapshot replaced rows of another scope. If both scopes have those keys, `keys` needs the scope's
     /// columns.
     ScopeChanged = "SCOPE_CHANGED";
     /// A second snapshot or full load does not report the rows that were deleted since the first. It stops the table with
-    /// the error `RESNAPSHOT`. For Debezium, set `source.on_resnapshot`. Otherwise resync the table, and acknowledge it.
+    /// the error `RESNAPSHOT`. For Debezium, set `source.on_resnapshot`. Otherwise resync the table, which ends the stop.
     SecondSnapshot = "SECOND_SNAPSHOT";
     /// A second source table would overwrite and delete rows of the first. It stops the table. See tenants.
     SecondSource = "SECOND_SOURCE";

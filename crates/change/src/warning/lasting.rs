@@ -65,6 +65,7 @@ impl LastingWarnings {
         let mut warning = Warning {
             message: cut(&warning.message),
             position: warning.position.as_deref().map(cut),
+            remedy: None,
             ..warning.clone()
         };
         let is_full = self.with_code(&warning.code).count() >= PER_CODE_MAX;

@@ -1,8 +1,7 @@
-//! Conditions that the submitter of a batch should know about. Most do not fail it; `stop` lists those that do.
+//! Conditions that the submitter of a batch should know about. Most do not fail it; [`crate::stop`] lists those that do.
 
 mod code;
 mod lasting;
-mod stop;
 
 use std::fmt;
 
@@ -11,7 +10,6 @@ use serde::{Deserialize, Serialize};
 
 pub use code::WarningCode;
 pub use lasting::{LastingWarning, LastingWarnings};
-pub use stop::AcceptedCauses;
 
 /// Most warnings kept for one code. Results are stored in the Delta log, so they must stay small.
 const PER_CODE_MAX: usize = 20;
@@ -29,6 +27,9 @@ pub struct Warning {
     pub position: Option<String>,
     /// The number of occurrences.
     pub count: u64,
+    /// The end of the message, if that says how to continue a table that the warning stops.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub remedy: Option<String>,
 }
 
 impl Warning {
@@ -45,7 +46,28 @@ impl Warning {
             column: None,
             position: None,
             count: 1,
+            remedy: None,
         }
+    }
+
+    /// Adds to the message how to get the right rows. If that discards or rewrites rows, the text must say which.
+    #[must_use]
+    pub fn with_remedy(mut self, remedy: impl Into<String>) -> Self {
+        let remedy = remedy.into();
+        self.message = format!("{}; {remedy}", self.message);
+        self.remedy = Some(remedy);
+        self
+    }
+
+    /// The message without its remedy.
+    #[must_use]
+    pub fn cause(&self) -> &str {
+        let appended = self
+            .remedy
+            .as_ref()
+            .map_or(0, |text| "; ".len() + text.len());
+        let end = self.message.len().saturating_sub(appended);
+        self.message.get(..end).unwrap_or(&self.message)
     }
 
     /// Whether it has this code.

@@ -9,9 +9,10 @@ use async_trait::async_trait;
 use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt};
 use serde_json::Value;
-use tidegate_change::{BatchResult, Code, Error, LastingWarning, Result, TableSpec, TableVersion};
+use tidegate_change::{BatchResult, Code, Error, Result, TableSpec, TableVersion};
 use tidegate_client::SubmitOptions;
 use tidegate_client::flight::{ExportRequest, Ticket};
+use tidegate_client::v1;
 use tidegate_client::v1::BatchState;
 use tidegate_client::v1::TableSource;
 use tidegate_query::{LoggedBatch, Rows, StreamedChanges};
@@ -59,8 +60,18 @@ impl Backend for Local<'_> {
         self.context.writer().await?.release_table(table).await
     }
 
-    async fn acknowledge(&self, table: &str, codes: &[String]) -> Result<Vec<LastingWarning>> {
-        self.context.writer().await?.acknowledge(table, codes).await
+    async fn acknowledge(
+        &self,
+        request: &v1::AcknowledgeTableWarningsRequest,
+    ) -> Result<v1::AcknowledgeTableWarningsResponse> {
+        let tables = self.context.writer().await?;
+        let term = tidegate_change::stop::AcceptanceTerm::of_option(request.always);
+        let notes = tidegate_server::StopNotes::new(&tables, &request.table);
+        let done = notes.acknowledge(&request.codes, term).await?;
+        Ok(v1::AcknowledgeTableWarningsResponse {
+            warnings: tidegate_client::convert_warnings(done.warnings),
+            accepted_codes: done.accepted_codes,
+        })
     }
 
     async fn sources(&self, table: &str) -> Result<Vec<TableSource>> {

@@ -7,8 +7,9 @@ mod remote;
 use async_trait::async_trait;
 use futures::future::BoxFuture;
 use serde_json::Value;
-use tidegate_change::{BatchResult, LastingWarning, Result, TableSpec, TableVersion};
+use tidegate_change::{BatchResult, Result, TableSpec, TableVersion};
 use tidegate_client::flight::{ExportRequest, Ticket};
+use tidegate_client::v1;
 use tidegate_client::v1::TableSource;
 use tidegate_query::{Rows, StreamedChanges};
 use tidegate_server::{
@@ -41,7 +42,10 @@ pub(crate) trait Backend: Send + Sync {
     async fn release_table(&self, table: &str) -> Result<TableVersion>;
 
     /// Removes and returns a table's warnings with one of the codes, or all if no code is given.
-    async fn acknowledge(&self, table: &str, codes: &[String]) -> Result<Vec<LastingWarning>>;
+    async fn acknowledge(
+        &self,
+        request: &v1::AcknowledgeTableWarningsRequest,
+    ) -> Result<v1::AcknowledgeTableWarningsResponse>;
 
     /// Lists the sources of a table's numbered batches by name.
     async fn sources(&self, table: &str) -> Result<Vec<TableSource>>;

@@ -2,6 +2,7 @@
 
 use clap::{Arg, Args, Command, CommandFactory, ValueEnum};
 use serde_json::{Value, json};
+use tidegate_change::pipeline::HaltCause;
 use tidegate_change::{BatchResult, Code, Result, TableSpec, WarningCode, json_schema};
 use tidegate_server::config::Config;
 
@@ -42,8 +43,14 @@ pub(crate) fn run(context: &Context) -> Result<()> {
         })
     });
     let warnings = WarningCode::ALL.iter();
-    let warnings =
-        warnings.map(|code| json!({"name": code.as_str(), "description": code.description()}));
+    let warnings = warnings.map(|code| {
+        json!({
+            "name": code.as_str(),
+            "description": code.description(),
+            "stops_table": code.stops_table(),
+            "stays_accepted": code.stays_accepted(),
+        })
+    });
     let mut root = Cli::command();
     root.build();
     let reference = json!({
@@ -53,6 +60,7 @@ pub(crate) fn run(context: &Context) -> Result<()> {
         "exit_codes": failure::EXIT_CODES,
         "errors": Value::from_iter(errors),
         "warnings": Value::from_iter(warnings),
+        "halts": json_schema::of::<HaltCause>(),
     });
     render::text(context, &format!("{reference:#}\n"))
 }

@@ -43,12 +43,15 @@ pub(crate) enum Noun {
     Drop(DropArguments),
     /// Allow writes to a quarantined table after fixing the cause.
     Release(NameArguments),
-    /// Remove a table's warnings after dealing with their cause.
+    /// Remove a table's warnings after dealing with their cause, or accept the cause of its stop.
     Acknowledge {
         /// Table name.
         table: String,
         #[command(flatten)]
         codes: warnings::Codes,
+        /// Accept every later occurrence of these codes too, so that they never stop this table again.
+        #[arg(long, requires = "codes")]
+        always: bool,
     },
     /// List the sources of a table's numbered batches, such as Spark queries and pipelines.
     Sources(NameArguments),
@@ -350,9 +353,17 @@ pub(crate) async fn run(context: &Context, noun: Noun) -> Result<()> {
             context.say(&format!("dropped {}", arguments.table));
             return Ok(());
         }
-        Noun::Acknowledge { table, codes } => {
-            let removed = backend.acknowledge(&table, &codes.codes).await?;
-            return warnings::accepted(context, &codes, &removed);
+        Noun::Acknowledge {
+            table,
+            codes,
+            always,
+        } => {
+            let request = v1::AcknowledgeTableWarningsRequest {
+                table,
+                codes: codes.codes,
+                always,
+            };
+            return warnings::accepted(context, &request, backend.acknowledge(&request).await?);
         }
         Noun::Sources(NameArguments { table }) => {
             return sources::print(context, backend.sources(&table).await?);
@@ -368,7 +379,13 @@ pub(crate) async fn run(context: &Context, noun: Noun) -> Result<()> {
             return render::objects(context, &tables, &["name", "location", "version"]);
         }
         Noun::Describe(NameArguments { table }) => {
-            return render::description(context, &backend.describe_table(&table).await?);
+            let mut described = backend.describe_table(&table).await?;
+            // Only this command shows them, and a node has added them already.
+            if context.cluster().is_none() {
+                let stops = edition::local_stops(&context.local, &table, &described.id)?;
+                described.add_pipeline_stops(stops);
+            }
+            return render::description(context, &described);
         }
         Noun::History(HistoryArguments { table, limit }) => {
             let lines = backend.history(&table, limit).await?;

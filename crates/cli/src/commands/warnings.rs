@@ -4,6 +4,7 @@ use std::io::Write;
 
 use clap::Args;
 use tidegate_change::{Error, LastingWarning, Result, WarningCode};
+use tidegate_client::{convert_warnings, v1};
 use tidegate_query::output::OutputFormat;
 
 use crate::context::Context;
@@ -12,7 +13,7 @@ use crate::render;
 /// Selects warnings.
 #[derive(Debug, Args)]
 pub(crate) struct Codes {
-    /// Acknowledge only the warnings with this code. For a table, that cause then no longer stops it. Can be repeated.
+    /// Acknowledge only the warnings with this code. For a table, this also accepts its pending stop with that cause. Can be repeated.
     #[arg(long = "code", value_name = "CODE")]
     pub(crate) codes: Vec<String>,
 }
@@ -38,19 +39,37 @@ pub(crate) fn acknowledged(context: &Context, warnings: &[LastingWarning]) -> Re
     print(context, "acknowledged ", warnings)
 }
 
-/// As [`acknowledged`] for a table, which also accepts the causes that would stop it.
-pub(crate) fn accepted(context: &Context, codes: &Codes, removed: &[LastingWarning]) -> Result<()> {
-    let known = codes.codes.iter();
-    let known = known.filter_map(|name| WarningCode::from_name(&name.to_ascii_uppercase()));
-    let stopping = Vec::from_iter(known.filter(|code| code.stops_table()));
-    let is_text = context.format == OutputFormat::Table;
-    for code in stopping.iter().filter(|_| is_text) {
-        context.say(&format!("{} no longer stops this table", code.as_str()));
+/// As [`acknowledged`] for a table, which also accepts the causes of its stops.
+pub(crate) fn accepted(
+    context: &Context,
+    request: &v1::AcknowledgeTableWarningsRequest,
+    response: v1::AcknowledgeTableWarningsResponse,
+) -> Result<()> {
+    let removed: Vec<LastingWarning> = convert_warnings(response.warnings);
+    let codes = request.codes.iter().map(|name| name.to_ascii_uppercase());
+    let causes =
+        codes.filter(|name| WarningCode::from_name(name).is_some_and(WarningCode::stops_table));
+
+    let mut has_said = false;
+    for code in causes {
+        let outcome = if !response.accepted_codes.contains(&code) {
+            if removed.iter().any(|lasting| lasting.warning.code == code) {
+                continue;
+            }
+            "has not stopped this table, so nothing was accepted; --always accepts it in advance"
+        } else if request.always {
+            "no longer stops this table"
+        } else {
+            "is accepted; submit the stopped batch again, unless a pipeline retries it"
+        };
+        context.say(&format!("{code} {outcome}"));
+        has_said = true;
     }
-    match is_text && removed.is_empty() && !stopping.is_empty() {
-        true => Ok(()),
-        false => acknowledged(context, removed),
+
+    if has_said && removed.is_empty() && context.format == OutputFormat::Table {
+        return Ok(());
     }
+    acknowledged(context, &removed)
 }
 
 /// Before a change of the spec: whether [`report_replaced_iceberg`] may have something to report, such as a failure to

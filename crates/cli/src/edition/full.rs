@@ -12,6 +12,7 @@ use tidegate_server::extension::Install;
 use tidegate_server::{OpenOptions, Reader, TableEngine};
 
 pub(crate) use tidegate_pipeline::derived::local_feed_position;
+pub(crate) use tidegate_pipeline::local_stops;
 
 pub(crate) use crate::commands::pipeline::{
     Mirror, Noun as Pipeline, apply_feed, mirror, run as pipeline,
@@ -40,6 +41,7 @@ pub(crate) fn with_hooks(options: OpenOptions) -> OpenOptions {
     OpenOptions {
         range_reader: Some(tidegate_pipeline::read_range),
         checkpoint_reader: Some(tidegate_pipeline::table_inputs),
+        stop_reader: Some(tidegate_pipeline::table_stop),
         plan_check: Some(tidegate_sql::has_outdated_plan),
         mirror_probe: Some(tidegate_pipeline::probe_mirror),
         ..options

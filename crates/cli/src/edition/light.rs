@@ -7,8 +7,10 @@ use std::sync::Arc;
 
 use clap::Args;
 use tidegate_change::spec::SourceFormat;
+use tidegate_change::stop::TableStop;
 use tidegate_change::{BatchResult, Code, Error, ReadConsistency, Result, Warning};
 use tidegate_engine::FeedPosition;
+use tidegate_engine::data_directory::PIPELINES_DIRECTORY;
 use tidegate_engine::lineage::VIEW_DEFINITION;
 use tidegate_engine::views::ViewSurvey;
 use tidegate_query::{Rows, Scan};
@@ -120,6 +122,13 @@ pub(crate) fn pipeline_schema() -> Result<serde_json::Value> {
 
 pub(crate) fn local_feed_position(_: &Path, _: &str, _: &str) -> Result<Option<FeedPosition>> {
     Err(lacking("a pipeline's position"))
+}
+
+pub(crate) fn local_stops(data: &Path, _: &str, _: &str) -> Result<Vec<TableStop>> {
+    if data.join(PIPELINES_DIRECTORY).exists() {
+        return Err(lacking("a pipeline's status"));
+    }
+    Ok(Vec::new())
 }
 
 pub(crate) fn view_survey(context: &Context, reader: Reader) -> ViewSurvey<'_> {

@@ -7,6 +7,7 @@ use indicatif::{HumanBytes, HumanDuration};
 use tidegate_change::clock::{Clock, SystemClock};
 use tidegate_change::quoting::printable;
 use tidegate_change::spec::FeedMode;
+use tidegate_change::stop::TableStop;
 use tidegate_change::usage::StorageUsage;
 use tidegate_change::{Result, TableSpec};
 use tidegate_query::output::OutputFormat;
@@ -28,6 +29,7 @@ pub(crate) fn description(context: &Context, table: &TableDescription) -> Result
         let text = field_text(&name, &value);
         let has_own_lines = [
             "spec",
+            "stops",
             "warnings",
             "iceberg",
             "catalogs",
@@ -86,8 +88,10 @@ pub(crate) fn description(context: &Context, table: &TableDescription) -> Result
         let ranges = range_table(&table.key_ranges).replace('\n', "\n  ");
         text.push(format!("key_ranges:\n  {ranges}"));
     }
+    text.push(format!("spec:\n  {spec}"));
+    text.extend(table.stops.iter().map(stop_text));
     let mut output = context.output();
-    writeln!(output, "{}\nspec:\n  {spec}", text.join("\n"))
+    writeln!(output, "{}", text.join("\n"))
         .and_then(|()| output.flush())
         .map_err(failed)?;
     drop(output);
@@ -95,6 +99,23 @@ pub(crate) fn description(context: &Context, table: &TableDescription) -> Result
         context.say("note: delta-rs before 1.8 can misread this table's change feed; set `change_data_feed: true` before you use load_cdf");
     }
     warnings::print(context, "", &table.warnings)
+}
+
+fn stop_text(stop: &TableStop) -> String {
+    let state = if stop.is_accepted() {
+        "accepted stop"
+    } else {
+        "stopped"
+    };
+    let pipeline = stop
+        .pipeline
+        .as_ref()
+        .map(|name| format!(" in pipeline {name}"));
+    let mut text = format!("{state}{}: {stop}", pipeline.unwrap_or_default());
+    if !stop.hint.is_empty() {
+        text.push_str(&format!("\nhint: {}", stop.hint));
+    }
+    crate::terminal::indented(&text)
 }
 
 /// The space in the lake, for people.

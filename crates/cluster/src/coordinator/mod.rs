@@ -75,6 +75,7 @@ pub use log::refresh_metrics::RefreshMetrics;
 pub use log::restores::{is_undone, restore_versions};
 pub use notes::TableNotes;
 pub use notes::sources::sources_of;
+pub use notes::stops::{TableAcknowledgement, stop_record};
 pub use passing::PASSING_BYTES_MAX;
 pub use privacy::PrivacyCommits;
 pub use reconcile::Reconciler;

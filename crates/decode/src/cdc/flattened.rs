@@ -2,7 +2,7 @@
 
 use tidegate_change::source::{Place, SourceOperation};
 use tidegate_change::spec::SourceFormat;
-use tidegate_change::{Result, WarningCode};
+use tidegate_change::{Result, Warning, WarningCode};
 
 use super::object::Object;
 use super::operation_named;
@@ -144,9 +144,10 @@ impl Decoder<'_> {
         let is_alone = self.rows.len() > 0 || place.row == 0;
         let has_place = record.topic.is_some() && place.offset.is_some();
         if self.plan.change.takes_deletes && is_alone && !has_place {
-            let message = "a tombstone has neither a source position nor a topic and an offset, so its row would \
-                remain; keep those in the dump, or set the transformation's delete.tombstone.handling.mode to rewrite";
-            self.warn(WarningCode::TombstoneSkipped, message, place);
+            let cause = "a tombstone has neither a source position nor a topic and an offset, so its row would remain";
+            let remedy = "keep those in the dump, or set the transformation's delete.tombstone.handling.mode to rewrite";
+            let warning = Warning::new(WarningCode::TombstoneSkipped, cause);
+            self.report(warning.with_remedy(remedy), place);
         }
         self.add_null(&record, place)
     }

@@ -274,8 +274,12 @@ impl Decoder<'_> {
     }
 
     pub(crate) fn warn(&mut self, code: WarningCode, message: &str, place: Place) {
+        self.report(Warning::new(code, message), place);
+    }
+
+    pub(crate) fn report(&mut self, warning: Warning, place: Place) {
         let at = format!("{} {place}", self.rows.source().file);
-        self.rows.warnings.push(Warning::new(code, message).at(at));
+        self.rows.warnings.push(warning.at(at));
     }
 
     /// Whether `source.table` selects an event; counts it if not.

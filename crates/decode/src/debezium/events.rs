@@ -20,7 +20,9 @@ use crate::rows::{Cell, Event};
 use crate::scan::{Malformed, Raw, Scanned};
 
 const NULLS_LOST: &str = "the Protobuf schema has neither optional fields nor wrappers, so NULL arrives as 0, false or \
-    an empty string; set optional.for.nullables=true on the connector's converters, and snapshot the table again";
+    an empty string";
+const NULLS_LOST_REMEDY: &str = "set optional.for.nullables=true on the connector's converters, continue, and then take a new \
+    snapshot with `source.on_resnapshot: sync`, which replaces all rows";
 
 const NULLS_REPLACED: &str = "the connector sends a column's default in place of NULL, so rows that are NULL in the source \
     have the default here; set replace.null.with.default=false on JsonConverter, or ignore.default.for.nullables=true on \
@@ -180,7 +182,8 @@ impl Decoder<'_> {
             let lacks_nulls = schema.lacks_nulls();
             binding.report(&mut self.fields);
             if lacks_nulls && self.plan.change.source.format != SourceFormat::Flat {
-                self.warn(WarningCode::NullsLost, NULLS_LOST, place);
+                let warning = Warning::new(WarningCode::NullsLost, NULLS_LOST);
+                self.report(warning.with_remedy(NULLS_LOST_REMEDY), place);
             }
         }
         Ok(Some(binding))

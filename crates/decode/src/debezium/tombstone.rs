@@ -20,15 +20,14 @@ pub(crate) fn is_flat_tombstone(plan: &DecodePlan, place: Place) -> bool {
 
 /// Why a tombstone among plain rows cannot be applied.
 pub(crate) fn flat_obstacle(plan: &DecodePlan, has_key: bool) -> Option<Warning> {
-    let message = if !has_key {
-        "a tombstone's key is not an object with the table's key columns, so its row would remain; give the records \
-        such keys, or send deletes as rows that `apply_as_deletes` selects"
-    } else if !plan.change.orders_tombstones {
-        "a tombstone has no sequence, so its row would remain; set `ties: later_batch`"
-    } else {
-        return None;
-    };
-    Some(Warning::new(WarningCode::TombstoneSkipped, message))
+    let warning = |cause| Warning::new(WarningCode::TombstoneSkipped, cause);
+    if !has_key {
+        let cause = "a tombstone's key is not an object with the table's key columns, so its row would remain";
+        let remedy = "give later records such keys, or send deletes as rows that `apply_as_deletes` selects; then continue, and send this delete again";
+        return Some(warning(cause).with_remedy(remedy));
+    }
+    let cause = "a tombstone has no sequence, so its row would remain";
+    (!plan.change.orders_tombstones).then(|| warning(cause).with_remedy("set `ties: later_batch`"))
 }
 
 fn key_digest(plan: &DecodePlan, record: &Record<'_>) -> u64 {

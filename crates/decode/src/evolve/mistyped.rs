@@ -69,13 +69,15 @@ impl Findings {
     /// Reports the new columns that only the word `NULL` makes strings.
     #[must_use]
     pub fn spelled_nulls(&self, evolved: &ResolvedSpec) -> Vec<Warning> {
-        let message = "the word NULL would make this column a string; set `source.null_value: 'NULL'`, or declare the \
-                       column as string";
+        let cause = "the word NULL would make this column a string";
+        let remedy = "set `source.null_value: 'NULL'`, or declare the column as string";
         let fields = self.fields.iter();
         let fields = fields.filter(|field| field.spells_null && field.seen != Seen::Text);
         let warnings = fields.filter_map(|field| {
             let name = &evolved.find_column(&field.name)?.column.name;
-            let warning = Warning::new(WarningCode::NullAsText, message).in_column(name);
+            let warning = Warning::new(WarningCode::NullAsText, cause)
+                .with_remedy(remedy)
+                .in_column(name);
             let file = &*field.at.as_ref()?.file;
             (!evolved.spec.excludes(name)).then(|| warning.at(file))
         });

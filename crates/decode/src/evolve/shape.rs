@@ -108,33 +108,34 @@ impl Findings {
         spec: &TableSpec,
         has_rows: bool,
         known: &mut KnownShape,
-    ) -> Option<Warning> {
+    ) -> Vec<Warning> {
         if self.shape.tables.is_empty() && known.tables.is_empty() {
-            return None;
+            return Vec::new();
         }
         if known.selection != spec.source.table {
             known.selection.clone_from(&spec.source.table);
             known.tables.clear();
         }
         let is_inherited = has_rows && known.tables.is_empty();
-        let first = known
-            .tables
-            .first()
-            .or_else(|| self.shape.tables.first())?
-            .clone();
-        let mut second = None;
+        let first = known.tables.first().or_else(|| self.shape.tables.first());
+        let Some(first) = first.cloned() else {
+            return Vec::new();
+        };
+        let mut others = Vec::new();
         for name in &self.shape.tables {
             if known.tables.len() < TABLES_MAX && known.tables.insert(name.clone()) {
                 let is_other = !is_same_table(&first.to_lowercase(), &name.to_lowercase());
-                second = second.or_else(|| is_other.then_some(name));
+                others.extend(is_other.then_some(name));
             }
         }
         let mut metadata = spec.source.metadata_columns.values();
         let shares_key =
             spec.mode != TableMode::Append && !metadata.any(|name| spec.keys.contains(name));
-        second
+        others
+            .into_iter()
             .filter(|_| shares_key && !is_inherited && !selects_several(spec))
             .map(|second| warnings::second_source(&first, second))
+            .collect()
     }
 
     /// A table whose keys were always fewer than the record's was created that way on purpose.

@@ -16,8 +16,8 @@ use crate::findings::Findings;
 pub struct TableEffects {
     /// Sequences of truncates, each after its source table if the table's key has that.
     pub truncates: Vec<(Option<String>, Value)>,
-    /// What the table did not follow.
-    pub warnings: Vec<Warning>,
+    /// What the table did not follow, each with its sequence if that is known.
+    pub warnings: Vec<(Warning, Option<Value>)>,
 }
 
 impl AnnouncedTable {
@@ -116,9 +116,10 @@ impl Findings {
                 None => {
                     let is_damage =
                         is_certain && !(keeps_rows && own.change == TableChange::Partitions);
-                    let warning = warnings::table_changed(own.change, is_damage);
+                    let warning = warnings::table_changed(own.change, is_damage, sequence);
                     let warning = warning.map(|warning| warning.at(own.at.to_string()));
-                    effects.warnings.extend(warning);
+                    let dated = warning.map(|warning| (warning, sequence.cloned()));
+                    effects.warnings.extend(dated);
                 }
             }
         }

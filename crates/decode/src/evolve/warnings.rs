@@ -218,8 +218,12 @@ pub(super) fn not_filled(spec: &ResolvedSpec, name: &str) -> Warning {
     Warning::new(WarningCode::DdlNotApplied, message).in_column(name)
 }
 
-/// `is_damage` says that the change is certain to concern the table's rows.
-pub(super) fn table_changed(change: TableChange, is_damage: bool) -> Option<Warning> {
+/// `is_damage` says that the change is certain to concern the table's rows, and `sequence` orders it if that is known.
+pub(super) fn table_changed(
+    change: TableChange,
+    is_damage: bool,
+    sequence: Option<&serde_json::Value>,
+) -> Option<Warning> {
     let message = match change {
         TableChange::Created => return None,
         TableChange::KeyExtended if is_damage => return Some(key_extended()),
@@ -232,8 +236,7 @@ pub(super) fn table_changed(change: TableChange, is_damage: bool) -> Option<Warn
              and resync with a snapshot if another table took its name"
         }
         TableChange::Truncated => {
-            "a source table was truncated or created again, and this table cannot tell which of its rows are gone; \
-             resync it with a snapshot afterwards, or set on_truncate: ignore to keep them"
+            "a source table was truncated or created again, and this table cannot tell which of its rows are gone"
         }
         TableChange::Key | TableChange::KeyExtended => {
             "the source table's primary key changed; if this table's `keys` are no longer unique, create a table with \
@@ -244,29 +247,51 @@ pub(super) fn table_changed(change: TableChange, is_damage: bool) -> Option<Warn
              resync with a snapshot"
         }
         TableChange::Partitions => {
-            "partitions of the source table were truncated, dropped or exchanged, which sends no row events; resync \
-             the table with a snapshot afterwards, or set on_truncate: ignore to keep their rows"
+            "partitions of the source table were truncated, dropped or exchanged, which sends no row events"
         }
     };
-    let code = match change {
-        TableChange::Truncated | TableChange::Partitions if is_damage => WarningCode::RowsRemain,
-        _ => WarningCode::SourceDdl,
+    let warning = |code| Warning::new(code, message);
+    let removes_rows = matches!(change, TableChange::Truncated | TableChange::Partitions);
+    if !removes_rows {
+        return Some(warning(WarningCode::SourceDdl));
+    }
+    let code = if is_damage {
+        WarningCode::RowsRemain
+    } else {
+        WarningCode::SourceDdl
     };
-    Some(Warning::new(code, message))
+    // At an earlier position, the events in between would bring their rows back.
+    let position = sequence.map_or_else(
+        || "a --snapshot-position after this change".to_owned(),
+        |sequence| {
+            format!(
+                "`{}`",
+                tidegate_change::quoting::shell_option(
+                    "--snapshot-position",
+                    &sequence.to_string()
+                )
+            )
+        },
+    );
+    Some(warning(code).with_remedy(format!(
+        "resync the table by applying a new dump with {position}, which deletes every row that the dump lacks, whatever \
+         its source table; or set on_truncate: ignore to keep the rows"
+    )))
 }
 
 pub(super) fn key_extended() -> Warning {
-    let message = "the source's primary key gained a column, so rows that share this table's `keys` replace each \
-                   other; create a table with the new key, and snapshot the source again";
-    Warning::new(WarningCode::KeyExtended, message)
+    let cause = "the source's primary key gained a column, so rows that share this table's `keys` replace each other";
+    Warning::new(WarningCode::KeyExtended, cause)
+        .with_remedy("create a table with the new key, and snapshot the source again")
 }
 
 pub(super) fn second_source(first: &str, second: &str) -> Warning {
-    let message = format!(
-        "events of {second} follow those of {first}, and replace its rows if they have equal keys; set source.table to \
-         one of them, or list both if they are one table"
+    let cause = format!(
+        "its events follow those of {first}, and replace that table's rows if they have equal keys"
     );
-    Warning::new(WarningCode::SecondSource, message)
+    Warning::new(WarningCode::SecondSource, cause)
+        .with_remedy("set source.table to one of them, which skips the events of the other, or list both if they are one table")
+        .at(second)
 }
 
 /// The command that adds a field as a column, with its inferred type if it has had a value.
@@ -289,10 +314,10 @@ pub(super) fn column_replaced(spec: &ResolvedSpec, from: &str, to: &str, old: &[
             adding(spec, to)
         );
     }
-    let message = format!(
-        "the new field {to} has taken its position; if the source renamed it, run {commands}"
-    );
-    Warning::new(WarningCode::ColumnSplit, message).in_column(from)
+    let cause = format!("the new field {to} has taken its position");
+    Warning::new(WarningCode::ColumnSplit, cause)
+        .with_remedy(format!("if the source renamed it, run {commands}"))
+        .in_column(from)
 }
 
 pub(super) fn column_respelled(spec: &ResolvedSpec, from: &str, to: &str) -> Warning {
@@ -300,11 +325,14 @@ pub(super) fn column_respelled(spec: &ResolvedSpec, from: &str, to: &str) -> War
         true => format!("set `source.columns: {{{to:?}: {from:?}}}`"),
         false => format!("run {}", command(spec, "rename-column", &[from, to])),
     };
-    let message = format!(
-        "missing from the source, which has the new field {to}; if they are the same, {remedy}; otherwise run {}",
+    let cause = format!("missing from the source, which has the new field {to}");
+    let remedy = format!(
+        "if they are the same, {remedy}; otherwise run {}",
         adding(spec, to)
     );
-    Warning::new(WarningCode::ColumnSplit, message).in_column(from)
+    Warning::new(WarningCode::ColumnSplit, cause)
+        .with_remedy(remedy)
+        .in_column(from)
 }
 
 pub(super) fn refused(change: &ColumnChange, error: &Error) -> Warning {
@@ -329,10 +357,13 @@ pub(super) fn too_many_waiting() -> Warning {
 
 /// `has_earlier_rows` says that some rows are known to be older than the change.
 pub(super) fn name_reused(has_earlier_rows: bool) -> Warning {
-    let message = "the source gave this name to another column within one batch, so earlier rows keep the first \
-                   column's values under it; take a new snapshot afterwards";
-    match has_earlier_rows {
-        true => Warning::new(WarningCode::ColumnReused, message),
-        false => Warning::new(WarningCode::DdlNotApplied, message),
-    }
+    let cause = "the source gave this name to another column within one batch, so earlier rows keep the first \
+                 column's values under it";
+    let code = if has_earlier_rows {
+        WarningCode::ColumnReused
+    } else {
+        WarningCode::DdlNotApplied
+    };
+    Warning::new(code, cause)
+        .with_remedy("continue, and then take a new snapshot with `source.on_resnapshot: sync`, which replaces all rows")
 }

@@ -76,7 +76,7 @@ pub(crate) fn decode_csv(
         } else if let Some(fault) = positions.fault(header, &cells) {
             rows.refuse(place, &format!("{fault}{advice}"));
         } else {
-            if let Some(warning) = misread.check(&cells) {
+            for warning in misread.check(&cells) {
                 rows.warnings
                     .push(warning.at(format!("{} line {line}", chunk.name)));
             }

@@ -12,8 +12,8 @@ use crate::syntax::escapes::NULL;
 /// What the records of a chunk are searched for. Each warning is raised once.
 #[derive(Debug)]
 pub(super) struct MisreadCells {
-    /// The positions in which `\N` shows that a setting is missing.
-    null_positions: Vec<usize>,
+    /// The positions in which `\N` shows that a setting is missing, with the names of their columns.
+    null_positions: Vec<(usize, String)>,
     export: Option<TextExport>,
     has_unnamed_first: bool,
 }
@@ -34,7 +34,9 @@ impl MisreadCells {
             let columns = plan.columns.iter().zip(by_column);
             let columns = columns
                 .filter(|(column, _)| export.is_some() || column.data_type == DataType::Utf8);
-            null_positions.extend(columns.filter_map(|(_, position)| *position));
+            null_positions.extend(
+                columns.filter_map(|(column, position)| Some(((*position)?, column.name.clone()))),
+            );
         }
         Self {
             null_positions,
@@ -44,35 +46,40 @@ impl MisreadCells {
         }
     }
 
-    pub(super) fn check(&mut self, cells: &[CsvCell<'_>]) -> Option<Warning> {
-        let is_null = |position: &usize| {
+    /// Returns one warning for each column in which the record is the first to be misread.
+    pub(super) fn check(&mut self, cells: &[CsvCell<'_>]) -> Vec<Warning> {
+        let is_null = |(position, _): &mut (usize, String)| {
             let cell = cells.get(*position);
             cell.is_some_and(|cell| !cell.quoted && cell.text == NULL)
         };
-        if self.null_positions.iter().any(is_null) {
-            self.null_positions.clear();
-            return Some(Warning::new(WarningCode::NullAsText, self.null_message()));
+        let mut warnings = Vec::new();
+        for (_, column) in self.null_positions.extract_if(.., is_null) {
+            warnings.push(null_as_text(self.export, column));
         }
 
-        let first = cells.first().filter(|_| self.has_unnamed_first)?;
-        let text = first.text.trim();
+        let first = cells.first().filter(|_| self.has_unnamed_first);
         // pandas and R write row numbers under an empty name.
-        if text.is_empty() || text.parse::<i64>().is_ok() {
-            return None;
+        let is_data = |text: &str| !text.is_empty() && text.parse::<i64>().is_err();
+        if first.is_some_and(|cell| is_data(cell.text.trim())) {
+            self.has_unnamed_first = false;
+            let cause = "the first column has no name, and its values are not row numbers";
+            let warning = Warning::new(WarningCode::ColumnSkipped, cause);
+            warnings.push(warning.with_remedy(r#"name it with source.columns: {"": NAME}"#));
         }
-        self.has_unnamed_first = false;
-        let message = r#"the first column has no name, and its values are not row numbers; name it with source.columns: {"": NAME}"#;
-        Some(Warning::new(WarningCode::ColumnSkipped, message))
+        warnings
     }
+}
 
-    fn null_message(&self) -> String {
-        match self.export {
-            Some(export) => format!(
-                "the file is a database's text export, whose backslash escapes would be stored as text; set \
-                 `source.text_export: {}`",
-                export.as_str()
-            ),
-            None => format!("{NULL} would be stored as text; set `source.null_value: '{NULL}'`"),
-        }
+/// An export's escapes concern the whole file, whereas `\N` alone may be a real value of one column.
+fn null_as_text(export: Option<TextExport>, column: String) -> Warning {
+    let warning = |cause: &str| Warning::new(WarningCode::NullAsText, cause);
+    match export {
+        Some(export) => warning(
+            "the file is a database's text export, whose backslash escapes would be stored as text",
+        )
+        .with_remedy(format!("set `source.text_export: {}`", export.as_str())),
+        None => warning(&format!("{NULL} would be stored as text"))
+            .with_remedy(format!("set `source.null_value: '{NULL}'`"))
+            .in_column(column),
     }
 }

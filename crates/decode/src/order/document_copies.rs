@@ -17,6 +17,9 @@ pub(super) struct DocumentCopies {
     /// The least and the greatest start of a snapshot, by the database's clock.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     starts: Option<[i64; 2]>,
+    /// Whether the latest rows are of a snapshot that has been reported. It can fill many batches, but is one occurrence.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_reported: bool,
 }
 
 impl DocumentCopies {
@@ -26,6 +29,7 @@ impl DocumentCopies {
             first_change_ms: time(entry.role == Role::Change),
             last_copy_ms: time(matches!(entry.role, Role::Initial { .. })),
             starts: entry.copy_start.map(|start| [start; 2]),
+            is_reported: false,
         }
     }
 
@@ -37,19 +41,29 @@ impl DocumentCopies {
         self.starts = starts.reduce(|left, right| [left[0].min(right[0]), left[1].max(right[1])]);
     }
 
-    /// Adds a batch, and warns if it has new rows of a second snapshot.
+    /// Adds a batch, and warns if it has the first new rows of a second snapshot.
     pub(super) fn advance(&mut self, batch: &Self) -> Option<Warning> {
+        let latest_start = |copies: &Self| copies.starts.map(|[_, greatest]| greatest);
         let is_new = batch.last_copy_ms > self.last_copy_ms;
+        let resumes_after_change =
+            batch.first_change_ms > self.last_copy_ms && batch.first_change_ms < batch.last_copy_ms;
+        let continues =
+            self.is_reported && !resumes_after_change && latest_start(batch) <= latest_start(self);
         self.extend(batch);
-        let message = "a second snapshot of the collection does not report the documents that were deleted since the \
-            first; to remove them, drop the table and load it from that snapshot on; to keep them, set \
-            source.on_resnapshot: upsert";
+
         let follows_change =
             self.first_change_ms.is_some() && self.last_copy_ms > self.first_change_ms;
         let has_restarted = self
             .starts
             .is_some_and(|[least, greatest]| least < greatest);
-        (is_new && (follows_change || has_restarted))
-            .then(|| Warning::new(WarningCode::SecondSnapshot, message))
+        let is_second = is_new && (follows_change || has_restarted);
+        let has_ended = batch.first_change_ms > self.last_copy_ms;
+        self.is_reported = (self.is_reported || is_second) && !has_ended;
+
+        let cause = "a second snapshot of the collection does not report the documents that were deleted since the first";
+        let remedy = "to remove them, drop the table with its history, and load it from that snapshot on; to keep them, \
+            set source.on_resnapshot: upsert";
+        (is_second && !continues)
+            .then(|| Warning::new(WarningCode::SecondSnapshot, cause).with_remedy(remedy))
     }
 }

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tidegate_change::spec::{OnReset, OnResnapshot, OneOrMany, TableMode};
-use tidegate_change::{Code, Error, Result, TableSpec, Warning, WarningCode};
+use tidegate_change::{Code, Error, Result, StopRemedy, TableSpec, Warning, WarningCode};
 
 use super::deliveries::{Continuation, Recent};
 use super::document_copies::DocumentCopies;
@@ -133,6 +133,8 @@ pub struct Advance {
     pub sweep: Option<Value>,
     /// Snapshots that may have left deleted rows in the table.
     pub warnings: Vec<Warning>,
+    /// When the latest full load of DMS in the batch started.
+    pub load_start_ms: Option<i64>,
 }
 
 impl SourceState {
@@ -295,6 +297,7 @@ impl SourceState {
                 .filter(|_| state.rules.synced != self.rules.synced),
             state,
             warnings,
+            load_start_ms: batch.full_load_ms,
         })
     }
 
@@ -317,9 +320,11 @@ impl SourceState {
             }
             _ => repeats_file.then(|| snapshot_code(spec))?,
         };
-        let message = "a second full load deletes no rows, and may not replace earlier changes; apply it with \
-            --snapshot and --snapshot-position to resync the table";
-        Some(Warning::new(code, message))
+        let cause = "a second full load deletes no rows, and may not replace earlier changes";
+        Some(Warning::new(code, cause).with_remedy(
+            "apply all of it with --snapshot-position to resync the table, which deletes every row that \
+             it lacks",
+        ))
     }
 
     fn span_with(&self, batch: &Observed) -> Option<Span> {
@@ -416,12 +421,11 @@ impl SourceState {
         }
         snapshots.push(snapshot);
         snapshots.sort_by_key(|known| (known.epoch, known.offset));
-        let message = "a new snapshot follows older events, so rows that were deleted meanwhile remain, and an append \
-            table has duplicates; set `source.on_resnapshot: sync` to delete the rows that it lacks, or `upsert` to keep them";
-        Ok(
-            is_undecided
-                .then(|| Warning::new(snapshot_code(spec), message).at(rows.at.to_string())),
-        )
+        let cause = "a new snapshot follows older events, so rows that were deleted meanwhile remain, and an append \
+            table has duplicates";
+        let remedy = "set `source.on_resnapshot: sync` to delete the rows that it lacks, or `upsert` to keep them";
+        let warning = || Warning::new(snapshot_code(spec), cause).with_remedy(remedy);
+        Ok(is_undecided.then(|| warning().at(rows.at.to_string())))
     }
 
     /// Notes complete snapshots; warns if the batch ends inside one.
@@ -460,9 +464,15 @@ fn source_reset(table: &str) -> Error {
     let message = format!(
         "table {table}: source positions went back while commit times advanced, as after a failover or a move to a new server"
     );
-    Error::new(Code::SourceReset, message).with_hint(format!(
-        "run `tidegate table new-epoch {table}`, then apply the batch again"
-    ))
+    let remedy = StopRemedy::NewEpoch {
+        table: table.to_owned(),
+    };
+    Error::new(Code::SourceReset, message)
+        .with_hint(format!(
+            "run `{}`, then apply the batch again",
+            remedy.command()
+        ))
+        .with_remedy(remedy)
 }
 
 fn resnapshot(table: &str, at: &FoundAt) -> Error {

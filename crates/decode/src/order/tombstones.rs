@@ -19,17 +19,32 @@ use super::position::Position;
 /// Floors that a table stores for one partition.
 const FLOORS_MAX: usize = 32;
 
-const SKIPPED: &str = "a tombstone has no delete before it, and nothing shows where it belongs among the table's \
-    changes, so its row would remain; with `sequence_by`, set `ties: later_batch`, and otherwise take a new snapshot with \
-    `source.on_resnapshot: sync`";
-const UNUSABLE_KEY: &str = "a tombstone has no delete before it, and its key lacks the table's key columns or does not \
-    show its table, so its row would remain; add those columns to the connector's message.key.columns, and take a new \
-    snapshot with `source.on_resnapshot: sync`";
+/// Why a tombstone cannot be applied.
+#[derive(Clone, Copy, Debug)]
+struct TombstoneObstacle {
+    cause: &'static str,
+    remedy: &'static str,
+}
+
+const SKIPPED: TombstoneObstacle = TombstoneObstacle {
+    cause: "a tombstone has no delete before it, and nothing shows where it belongs among the table's changes, so its row \
+        would remain",
+    remedy: "with `sequence_by`, set `ties: later_batch`, and otherwise continue, and then take a new snapshot with \
+        `source.on_resnapshot: sync`, which deletes the rows that it lacks",
+};
+const UNUSABLE_KEY: TombstoneObstacle = TombstoneObstacle {
+    cause: "a tombstone has no delete before it, and its key lacks the table's key columns or does not show its table, so \
+        its row would remain",
+    remedy: "add those columns to the connector's message.key.columns, continue, and then take a new snapshot with \
+        `source.on_resnapshot: sync`, which deletes the rows that it lacks",
+};
+const UNNAMED: TombstoneObstacle = TombstoneObstacle {
+    cause: "a tombstone has no delete before it, and neither its topic nor its key names this table, so its row may remain",
+    remedy: "end the topic's name with the table's, or set the router's key.enforce.uniqueness, continue, and then take a new snapshot \
+        with `source.on_resnapshot: sync`, which deletes the rows that it lacks",
+};
 const UNORDERED: &str = "a tombstone has no delete before it, and was skipped because its dump is out of order; unless \
     that delete is still to come, take a new snapshot with `source.on_resnapshot: sync`";
-const UNNAMED: &str = "a tombstone has no delete before it, and neither its topic nor its key names this table, so its \
-    row may remain; end the topic's name with the table's, or set the router's key.enforce.uniqueness, and \
-    take a new snapshot with `source.on_resnapshot: sync`";
 const HISTORY: &str = "a tombstone has no delete before it, so its version ends too early, and versions are \
     missing if they were compacted; read history tables from topics that have delete events and cleanup.policy=delete";
 const MISORDERED: &str = "changes were resent or arrived late around tombstones that had no delete before them, so a \
@@ -261,6 +276,9 @@ impl<'a> Topic<'a> {
         let has_room = unbounded.count() + decisions.floors.len() <= FLOORS_MAX;
         for (offset, orphan) in orphans.iter().filter(|(_, own)| self.may_have_row(own)) {
             let warning = |code, message| Warning::new(code, message).at(orphan.at.to_string());
+            let skipped = |obstacle: TombstoneObstacle| {
+                warning(WarningCode::TombstoneSkipped, obstacle.cause).with_remedy(obstacle.remedy)
+            };
             let is_derived = self.spec.sequence_by.is_none();
             // Its delete is probably only late, so the table continues.
             if (run.is_unordered || orphan.is_late && orphan.after.is_none())
@@ -269,14 +287,14 @@ impl<'a> Topic<'a> {
                 warnings.push(warning(WarningCode::Misordered, UNORDERED));
                 continue;
             }
-            if let Some(message) = self.obstacle(run, orphan) {
-                warnings.push(warning(WarningCode::TombstoneSkipped, message));
+            if let Some(obstacle) = self.obstacle(run, orphan) {
+                warnings.push(skipped(obstacle));
                 continue;
             }
             let position =
                 is_derived.then(|| self.place(*offset, orphan, has_room, &mut decisions.floors));
             if position == Some(None) {
-                warnings.push(warning(WarningCode::TombstoneSkipped, SKIPPED));
+                warnings.push(skipped(SKIPPED));
                 continue;
             }
             warnings.extend(
@@ -309,7 +327,7 @@ impl<'a> Topic<'a> {
     }
 
     /// Why a tombstone cannot be applied.
-    fn obstacle(&self, run: &PartitionRun, orphan: &Orphan) -> Option<&'static str> {
+    fn obstacle(&self, run: &PartitionRun, orphan: &Orphan) -> Option<TombstoneObstacle> {
         let has_sequence = match &self.spec.sequence_by {
             Some(_) => orphan.can_be_undated || self.is_ordered_by_place(),
             None => !self.has_opaque_resync,

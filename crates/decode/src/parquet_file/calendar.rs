@@ -86,11 +86,11 @@ impl LegacyCalendar {
         for column in &mut columns {
             *column = convert(column, &mut leaves, &mut has_early_time)?;
         }
-        let message = "Spark wrote timestamps before 1900 in its legacy calendar, in a time zone that is not known \
-            to be UTC, so they may be off by minutes or a day; rewrite the files with Spark's \
-            datetimeRebaseModeInWrite and int96RebaseModeInWrite set to CORRECTED";
+        let cause = "Spark wrote timestamps before 1900 in its legacy calendar, in a time zone that is not known \
+            to be UTC, so they may be off by minutes or a day";
+        let remedy = "rewrite the files with Spark's datetimeRebaseModeInWrite and int96RebaseModeInWrite set to CORRECTED";
         let warning = (has_early_time && !self.is_utc)
-            .then(|| Warning::new(WarningCode::LegacyCalendar, message));
+            .then(|| Warning::new(WarningCode::LegacyCalendar, cause).with_remedy(remedy));
         Ok((RecordBatch::try_new(schema, columns)?, warning))
     }
 }

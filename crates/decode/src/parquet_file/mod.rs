@@ -156,8 +156,9 @@ fn select(
             (None, None) => {
                 let warning = Warning::new(
                     WarningCode::ColumnSkipped,
-                    "its Parquet type has no Delta equivalent, so it is left out; list it in except_column_list",
-                );
+                    "its Parquet type has no Delta equivalent, so it is left out",
+                )
+                .with_remedy("list it in except_column_list");
                 warnings.push(warning.in_column(field.name()).at(&*chunk.name));
             }
         }

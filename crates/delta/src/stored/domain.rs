@@ -62,8 +62,10 @@ named_enum! {
         ViewObstacles = "tidegate.view_obstacles",
         /// Unacknowledged warnings; a source that replaces its own table keeps them.
         Warnings = LastingWarnings::DOMAIN,
-        /// The codes of the warnings that no longer stop the table.
+        /// The codes that were accepted before protocol 13.
         AcceptedCauses = "tidegate.warnings.accepted",
+        /// The pending stops, and the causes that are accepted.
+        Stops = "tidegate.stops",
         /// The fingerprint of `mask_secret`, and the state that protects hidden columns.
         Mask = "tidegate.mask",
         /// The file of erased keys' hashes, the start of the history, and the index runs that the last erasure kept.
@@ -108,6 +110,7 @@ impl Domain {
             Self::ViewObstacles   => (Restore::Rewound, Replace::Reset,     Branch::Updated,  Files::No,  Erase::Kept,    Values::No),
             Self::Warnings        => (Restore::Kept,    Replace::Reset,     Branch::Ignored,  Files::No,  Erase::Kept,    Values::No),
             Self::AcceptedCauses  => (Restore::Kept,    Replace::Reset,     Branch::Ignored,  Files::No,  Erase::Kept,    Values::No),
+            Self::Stops           => (Restore::Kept,    Replace::Reset,     Branch::Ignored,  Files::No,  Erase::Kept,    Values::No),
             Self::Mask            => (Restore::Rewound, Replace::Enforced,  Branch::Updated,  Files::No,  Erase::Kept,    Values::Hashes),
             Self::Erasures        => (Restore::Kept,    Replace::Enforced,  Branch::Updated,  Files::Yes, Erase::Updated, Values::No),
             Self::ErasureChanges  => (Restore::Kept,    Replace::Enforced,  Branch::Updated,  Files::No,  Erase::Emptied, Values::Sequences),

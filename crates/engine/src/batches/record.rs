@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use tidegate_apply::job::Activity;
 use tidegate_apply::{BatchObserver, BatchProgress};
-use tidegate_change::{BatchId, BatchResult, Code, Digest, Error, Result};
+use tidegate_change::{BatchId, BatchResult, Code, Digest, Error, Result, StopRemedy};
 use tidegate_cluster::metadata::TableId;
 use tidegate_cluster::{BatchRequest, Cancellation, JobRun};
 use tokio::sync::watch;
@@ -111,9 +111,11 @@ impl BatchRecord {
             "table {}: batch {} is running with different content (digest {})",
             self.table, self.batch_id, self.input_digest
         );
-        Err(Error::new(Code::BatchContentMismatch, message).with_hint(
-            "use another batch id; with new_files, submit again when that batch has ended",
-        ))
+        Err(Error::new(Code::BatchContentMismatch, message)
+            .with_hint(
+                "use another batch id; with new_files, submit again when that batch has ended",
+            )
+            .with_remedy(StopRemedy::RETRY))
     }
 
     pub fn set(&self, status: BatchStatus) {

@@ -1,6 +1,6 @@
 //! The node that runs a batch, according to the replicated state.
 
-use tidegate_change::{BatchId, Code, Digest, Error, Result};
+use tidegate_change::{BatchId, Code, Digest, Error, Result, StopRemedy};
 use tidegate_cluster::BatchRequest;
 use tidegate_cluster::metadata::{Attempt, NodeId, TableState};
 
@@ -51,6 +51,6 @@ impl Runner {
             "table {table}: batch {} is running with different content (digest {})",
             key.id, self.input_digest
         );
-        Err(Error::new(Code::BatchContentMismatch, message))
+        Err(Error::new(Code::BatchContentMismatch, message).with_remedy(StopRemedy::RETRY))
     }
 }

@@ -39,6 +39,7 @@ use tokio::sync::OwnedMutexGuard;
 use tracing::{Instrument, Span};
 
 use super::TableEngine;
+use super::stops::StopNotes;
 use crate::batches::Records;
 use crate::embedded::tracked::Tracked;
 use crate::memory::{Demand, Grant};
@@ -207,6 +208,14 @@ impl TableEngine {
                     requests.iter().map(refused).collect()
                 }
             };
+
+            // A stop is noted before anybody can see the error, so that its remedy finds it.
+            for (request, result) in requests.iter().zip(&results) {
+                if let (Err(error), false) = (result, request.dry_run) {
+                    let stops = StopNotes::new(self, &request.table);
+                    Box::pin(stops.note(&request.owner(), error)).await;
+                }
+            }
 
             // Each request records its own result, because some tables may commit while others fail.
             let mut committed = Vec::new();

@@ -10,7 +10,7 @@
 use serde::{Deserialize, Serialize};
 use tidegate_apply::work::{SourceFile, SourceInput};
 use tidegate_change::spec::TableMode;
-use tidegate_change::{BatchId, Code, Digest, Error, Result, Warning, WarningCode};
+use tidegate_change::{BatchId, Code, Digest, Error, Result, StopRemedy, Warning, WarningCode};
 use tidegate_decode::partitions_below;
 use tidegate_delta::actions::DomainMetadata;
 use tidegate_delta::stored::DomainName;
@@ -264,7 +264,8 @@ pub(super) async fn identify_round(
             if base.domain::<LoadRecord>(&domain)? != record {
                 let message = format!("table {table}: was emptied or restored during batch {id}");
                 return Err(Error::new(Code::BatchContentMismatch, message)
-                    .with_hint("submit the batch again"));
+                    .with_hint("submit the batch again")
+                    .with_remedy(StopRemedy::RETRY));
             }
             DomainMetadata::of(domain.clone(), &next)
         });

@@ -14,6 +14,7 @@ mod retry;
 pub mod seeds;
 pub(crate) mod sink;
 pub mod statements;
+pub(crate) mod stops;
 #[cfg(test)]
 mod tests;
 mod tracked;
@@ -27,7 +28,7 @@ use futures::future::BoxFuture;
 use tidegate_apply::Limits;
 use tidegate_change::clock::{Clock, Random, SystemClock, SystemRandom};
 use tidegate_change::spec::{ResolvedSpec, TableSpec};
-use tidegate_change::{LastingWarning, Result, TableVersion, Warning};
+use tidegate_change::{Result, TableVersion, Warning};
 use tidegate_cluster::catalog::CatalogWriter;
 use tidegate_cluster::coordinator::{ClusterAccess, DeriveSpec};
 use tidegate_cluster::heads::HeadsWriter;
@@ -92,6 +93,8 @@ pub struct OpenOptions {
     pub range_reader: Option<RangeReader>,
     /// How an erasure finds the tables that pipelines fill. Required to erase in a directory that has pipelines.
     pub checkpoint_reader: Option<CheckpointReader>,
+    /// How a table's description finds the errors of its pipelines.
+    pub stop_reader: Option<stops::StopReader>,
     /// Finds the views that an earlier release computed with another plan. Without it, they can be `current`.
     pub plan_check: Option<crate::views::PlanCheck>,
     /// How an erasure reads the state of a table's mirror.
@@ -125,6 +128,7 @@ impl OpenOptions {
             probe_lake: false,
             range_reader: None,
             checkpoint_reader: None,
+            stop_reader: None,
             plan_check: None,
             mirror_probe: None,
             sources: crate::config::Sources::default(),
@@ -507,22 +511,6 @@ impl TableEngine {
         self.coordinator.notes.withdraw(name, &has_ended).await?;
         self.after_commit(name).await;
         Ok(())
-    }
-
-    /// Removes and returns a table's warnings with one of the codes, or all if no code is given.
-    ///
-    /// # Errors
-    /// `TABLE_NOT_FOUND`, `QUARANTINED`, or a storage error.
-    pub fn acknowledge<'a>(
-        &'a self,
-        name: &'a str,
-        codes: &'a [String],
-    ) -> BoxFuture<'a, Result<Vec<LastingWarning>>> {
-        Box::pin(async move {
-            let acknowledged = self.coordinator.notes.acknowledge(name, codes).await?;
-            self.after_commit(name).await;
-            Ok(acknowledged)
-        })
     }
 
     /// Forgets sources of numbered batches, and returns the names that the table had.

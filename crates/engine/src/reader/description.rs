@@ -6,11 +6,14 @@ use serde::Serialize;
 use serde_json::Value;
 use tidegate_apply::progress::IndexSize;
 use tidegate_change::spec::ResolvedSpec;
+use tidegate_change::stop::{StopRecord, TableStop};
 use tidegate_change::usage::StorageUsage;
 use tidegate_change::view::ViewStatus;
 use tidegate_change::{BatchId, Error, LastingWarning, LastingWarnings, Result, TableVersion};
 use tidegate_cluster::coordinator::RefreshMetrics;
 use tidegate_cluster::coordinator::answer::files_of;
+use tidegate_cluster::coordinator::stop_record;
+use tidegate_cluster::format::PROTOCOL;
 use tidegate_delta::TableSnapshot;
 use tidegate_delta::actions::SPEC_DOMAIN;
 use tidegate_delta::log::HistoryEntry;
@@ -75,6 +78,11 @@ pub struct TableDescription {
     /// The ranges of a divided table. They depend on the caller, so only `Reader::describe_for` provides them.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub key_ranges: Vec<KeyRangeInfo>,
+    /// What keeps batches from committing. [`Self::add_pipeline_stops`] adds the errors of pipelines.
+    pub stops: Vec<TableStop>,
+    /// The table's own record of its stops, which also tells whether those errors have been accepted.
+    #[serde(skip)]
+    pub stop_record: StopRecord,
     /// Warnings that have not been acknowledged, oldest first.
     pub warnings: Vec<LastingWarning>,
     /// The spec with everything that the first batches fixed.
@@ -206,7 +214,10 @@ impl TableDescription {
             dead += file.deleted_count();
             bytes += u64::try_from(file.size).unwrap_or_default();
         }
+        let stop_record = stop_record(snapshot, PROTOCOL)?;
         Ok(Self {
+            stops: stop_record.shown(Vec::new()),
+            stop_record,
             name: name.to_owned(),
             id: snapshot.metadata.id.clone(),
             location,
@@ -228,6 +239,11 @@ impl TableDescription {
                 .into_vec(),
             spec: resolved_spec(name, snapshot)?,
         })
+    }
+
+    /// Adds the errors that keep pipelines from writing the table.
+    pub fn add_pipeline_stops(&mut self, stops: Vec<TableStop>) {
+        self.stops = self.stop_record.shown(stops);
     }
 }
 

@@ -6,8 +6,10 @@ use std::time::Duration;
 
 use tidegate_change::pipeline::MirrorName;
 use tidegate_change::spec::TableMode;
+use tidegate_change::stop::AcceptanceTerm;
 use tidegate_change::{LastingWarnings, Result};
 use tidegate_cluster::metadata::TableId;
+use tidegate_engine::StopNotes;
 use tidegate_rpc::v1;
 use tidegate_rpc::warning::convert_warnings;
 use tidegate_stream::checkpoint::{Checkpoint, StateKind};
@@ -128,7 +130,11 @@ async fn clean_table(
     let warnings = if request.dry_run || stored.is_empty() {
         stored.into_vec()
     } else {
-        host.sink.tables().acknowledge(table, &[]).await?
+        let notes = StopNotes::new(host.sink.tables(), table);
+        notes
+            .acknowledge(&[], AcceptanceTerm::Pending)
+            .await?
+            .warnings
     };
     cleaned.warnings = convert_warnings(warnings);
     Ok(())

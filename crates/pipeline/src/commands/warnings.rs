@@ -1,6 +1,7 @@
 //! Shows and acknowledges the lasting warnings of a pipeline and its tables.
 
-use tidegate_change::{Code, LastingWarning, LastingWarnings, Result};
+use tidegate_change::{Code, LastingWarning, Result};
+use tidegate_engine::TableProblems;
 use tidegate_rpc::v1;
 use tidegate_rpc::warning::convert_warnings;
 use tidegate_stream::host::Host;
@@ -21,15 +22,25 @@ pub async fn acknowledge(host: &Host, name: &str, codes: &[String]) -> Result<Ve
 }
 
 /// Adds the warnings of a table's latest version to its status. A table that cannot be read or published gets that
-/// error, unless it has another.
+/// error, unless it has another. A stop that has been accepted since the last attempt is shown as accepted.
 pub fn add_table_warnings(
+    pipeline: &str,
     table: &mut v1::PipelineTable,
-    problems: Result<(LastingWarnings, Option<String>)>,
+    problems: Result<TableProblems>,
 ) {
     let failure = match problems {
-        Ok((warnings, reason)) => {
-            table.warnings = convert_warnings(warnings.into_vec());
-            reason.as_deref().map(publication_failure)
+        Ok(problems) => {
+            table.warnings = convert_warnings(problems.warnings.into_vec());
+            if let Some(error) = table.error.take() {
+                let stop = problems
+                    .stops
+                    .reviewed(Failure::from(error).into_stop(pipeline));
+                table.error = v1::TableStop::from(stop).error;
+            }
+            problems
+                .publication_error
+                .as_deref()
+                .map(publication_failure)
         }
         Err(error) if error.code() == Code::TableNotFound => None,
         Err(error) => Some(Failure::from(&error)),
@@ -47,5 +58,6 @@ fn publication_failure(reason: &str) -> Failure {
         code: code.to_owned(),
         message: format!("publication failed: {message}"),
         hint: String::new(),
+        remedy: None,
     }
 }

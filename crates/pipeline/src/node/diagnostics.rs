@@ -5,7 +5,7 @@ use std::future::{Ready, ready};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use tidegate_change::{Code, Error, Result};
-use tidegate_rpc::status::{causes_of, is_truncated, status_of, status_with_id};
+use tidegate_rpc::status::{is_truncated, status_of, status_with_id};
 use tidegate_rpc::v1;
 use tidegate_rpc::v1::diagnostics_service_server::DiagnosticsService;
 use tidegate_server::grpc_methods;
@@ -49,12 +49,7 @@ impl DiagnosticsApi {
         }
         let id = format!("{:016x}", self.host.sink.options().random.next_u64());
         let status = status_with_id(error, &id);
-        let whole = v1::BatchError {
-            code: error.code().to_string(),
-            message: error.to_string(),
-            hint: error.hint().unwrap_or_default().to_owned(),
-            causes: causes_of(error),
-        };
+        let whole = tidegate_rpc::batch::error_message(error);
         let mut errors = self.errors.lock().unwrap_or_else(PoisonError::into_inner);
         errors.push_front((id, whole));
         errors.truncate(KEPT_ERRORS_MAX);

@@ -128,6 +128,7 @@ fn view(host: &Host, retention: &RetentionProbe, status: &Status<'_>, now_ms: i6
         lag_seconds: table.lag_seconds,
         pending: table.pending_count,
         hint: hint(table.error.as_ref()),
+        stop: (table.error.clone()).map(|error| Failure::from(error).into_stop(status.name())),
         error: table.error.map(text),
         error_since_ms: table.error_since.as_ref().map(timestamp_ms),
     };
@@ -141,6 +142,7 @@ fn view(host: &Host, retention: &RetentionProbe, status: &Status<'_>, now_ms: i6
         state: pipeline.state,
         owner: pipeline.owner_node_id,
         hint: hint(pipeline.error.as_ref()),
+        remedy: (pipeline.error.clone()).and_then(|error| Failure::from(error).remedy),
         error: pipeline.error.map(text),
         error_since_ms: pipeline.error_since.as_ref().map(timestamp_ms),
         paused_by: pipeline.paused_by,

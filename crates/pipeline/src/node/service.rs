@@ -156,7 +156,7 @@ impl PipelineApi {
             let problems = reader
                 .problems(&table.table, latest.map(|(snapshot, _)| snapshot))
                 .await;
-            warnings::add_table_warnings(table, problems);
+            warnings::add_table_warnings(&request.get_ref().name, table, problems);
         }
         Ok(pipeline)
     }

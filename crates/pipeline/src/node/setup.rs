@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
-use tidegate_capture::Problem;
+use tidegate_change::StopRemedy;
 use tidegate_change::{Code, Error, Result};
 use tidegate_rpc::v1;
 use tidegate_server::config::SecretPlace;
@@ -175,11 +175,15 @@ fn require_runnable(found: v1::DiscoverPipelineResponse) -> Result<()> {
 }
 
 fn obstacle(error: &Error) -> MirrorObstacle {
-    let (failure, sql) = (Failure::from(error), Problem::fix_of(error));
+    let failure = Failure::from(error);
+    let sql = match failure.remedy {
+        Some(StopRemedy::RunSql { sql }) => Some(sql),
+        _ => None,
+    };
     MirrorObstacle {
         code: failure.code,
         message: failure.message,
         hint: error.hint().filter(|_| sql.is_none()).map(str::to_owned),
-        sql: sql.map(str::to_owned),
+        sql,
     }
 }

@@ -5,6 +5,7 @@ use std::path::Path;
 
 use serde_json::Value;
 use tidegate_change::Result;
+use tidegate_change::stop::TableStop;
 use tidegate_cluster::metadata::PipelineRecord;
 use tidegate_rpc::v1;
 use tidegate_stream::checkpoint::published::{
@@ -14,7 +15,7 @@ use tidegate_stream::host::Host;
 use tidegate_stream::spec::StreamSpec;
 use tidegate_stream::status::{Status, history, not_found};
 
-use super::{definition, parse_head};
+use super::{definition, parse_head, stop_in};
 use crate::spec;
 
 /// In embedded mode, publishes the pipeline's file, and shows it as running for as long as the result is kept.
@@ -55,6 +56,19 @@ pub fn local_pipelines(data: &Path, now_ms: i64) -> Result<Vec<v1::Pipeline>> {
         pipelines.push(status.detailed(now_ms));
     }
     Ok(pipelines)
+}
+
+/// The errors that keep the pipelines of a local data directory from writing the table with this name and id.
+///
+/// # Errors
+/// `IO` or `CORRUPT` if a status file cannot be read.
+pub fn local_stops(data: &Path, table: &str, id: &str) -> Result<Vec<TableStop>> {
+    let mut stops = Vec::new();
+    for name in names(data)? {
+        let (_, parts) = read_checkpoint(data, &name)?;
+        stops.extend(stop_in(&name, &parts, table, id)?);
+    }
+    Ok(stops)
 }
 
 /// The recent events of a pipeline in a local data directory, oldest first.

@@ -8,12 +8,14 @@ pub(crate) mod versions;
 
 use tidegate_change::Result;
 use tidegate_change::pipeline::member_name;
+use tidegate_change::stop::TableStop;
 use tidegate_cluster::metadata::{PipelineRecord, State, TableId};
 use tidegate_engine::{FeedPosition, StorageMeter, TableInputs};
 use tidegate_rpc::v1;
 use tidegate_source_database::DatabaseSpec;
 use tidegate_source_delta::feed_position;
 use tidegate_stream::checkpoint::Checkpoint;
+use tidegate_stream::checkpoint::parts::Parts;
 use tidegate_stream::host::Host;
 use tidegate_stream::status::Status;
 
@@ -90,4 +92,27 @@ pub fn table_inputs(record: &PipelineRecord, table: &str) -> Result<Option<Table
             next_version: *next_version,
         }),
     }))
+}
+
+/// The error that keeps a pipeline from writing a table, as a [`tidegate_engine::StopReader`].
+///
+/// # Errors
+/// `CORRUPT`.
+pub fn table_stop(
+    pipeline: &str,
+    record: &PipelineRecord,
+    table: &str,
+    id: &str,
+) -> Result<Option<TableStop>> {
+    stop_in(pipeline, record.parts.saved(), table, id)
+}
+
+/// The error of a dropped table says nothing about a new one with its name, so the id must match.
+fn stop_in(pipeline: &str, parts: &Parts, table: &str, id: &str) -> Result<Option<TableStop>> {
+    let checkpoint = empty_checkpoint().with_table_part(parts, table)?;
+    let progress = checkpoint.tables.get(table);
+    let progress =
+        progress.filter(|progress| progress.id.as_ref().is_none_or(|known| known.0 == id));
+    let failure = progress.and_then(|progress| progress.failure(pipeline));
+    Ok(failure.map(|failure| failure.into_stop(pipeline)))
 }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use arrow::array::RecordBatch;
 use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
+use tidegate_change::stop::{StopRemedy, TableStop};
 use tidegate_change::{Code, Error, LastingWarning, Result, Warning};
 use tidegate_engine::access::Caller;
 use tidegate_engine::monitoring::PartitionLagView;
@@ -226,6 +227,8 @@ pub struct PipelineView {
     pub owner: Option<u64>,
     /// The current error of the pipeline as a whole.
     pub error: Option<String>,
+    /// The step that its hint names.
+    pub remedy: Option<StopRemedy>,
     /// How to fix it.
     pub hint: Option<String>,
     /// When it began.
@@ -288,6 +291,9 @@ pub struct PipelineTableView {
     pub copied_rows: Option<u64>,
     /// The table's current error.
     pub error: Option<String>,
+    /// That error with its remedy.
+    #[serde(skip)]
+    pub stop: Option<TableStop>,
     /// How to fix it.
     pub hint: Option<String>,
     /// When it began.

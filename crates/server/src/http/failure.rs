@@ -72,6 +72,7 @@ impl IntoResponse for Failure {
                 "code": error.code().as_str(),
                 "message": error.to_string(),
                 "hint": error.hint(),
+                "remedy": error.remedy(),
                 "causes": causes_of(error),
             })
         })

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde::Serialize;
+use tidegate_change::stop::{StopRecord, StopRemedy, TableStop};
 use tidegate_change::view::{ViewState, ViewStatus};
 use tidegate_change::{Error, LastingWarning};
 
@@ -25,6 +26,8 @@ pub(super) enum Condition {
     Paused,
     Starting,
     Waiting,
+    /// The cause of a stop has been accepted, and the table waits for its batch.
+    Accepted,
     Lagging,
     Warned,
     Unknown,
@@ -45,8 +48,8 @@ pub(super) struct Problem {
     pub(super) since_ms: Option<i64>,
     /// The code by which a warning is acknowledged.
     pub(super) code: Option<String>,
-    /// The code whose acceptance continues a stopped table.
-    pub(super) accepts: Option<String>,
+    /// The step that the hint names.
+    pub(super) remedy: Option<StopRemedy>,
 }
 
 impl Problem {
@@ -58,14 +61,29 @@ impl Problem {
             hint: None,
             since_ms: None,
             code: None,
-            accepts: None,
+            remedy: None,
         }
     }
 
     pub(super) fn of_error(state: Condition, error: &Error) -> Self {
         Self {
             hint: error.hint().map(str::to_owned),
+            remedy: error.remedy().cloned(),
             ..Self::new(state, format!("error[{}]: {error}", error.code()))
+        }
+    }
+
+    pub(super) fn of_stop(stop: TableStop) -> Self {
+        let state = if stop.is_accepted() {
+            Condition::Accepted
+        } else {
+            Condition::Failing
+        };
+        let problem = Self::new(state, stop.to_string());
+        Self {
+            hint: Some(stop.hint).filter(|hint| !hint.is_empty()),
+            remedy: stop.remedy,
+            ..problem
         }
     }
 
@@ -134,13 +152,13 @@ pub(super) fn of_pipeline(pipeline: &PipelineView) -> Vec<Problem> {
 pub(super) fn of_target(
     pipeline: &PipelineView,
     table: &PipelineTableView,
+    record: &StopRecord,
     can_monitor: bool,
 ) -> Vec<Problem> {
     let mut problems = stops(pipeline, can_monitor);
-    problems.extend(table.error.as_ref().map(|error| Problem {
-        hint: table.hint.clone(),
+    problems.extend(table.stop.clone().map(|stop| Problem {
         since_ms: table.error_since_ms,
-        ..Problem::new(Condition::Failing, error)
+        ..Problem::of_stop(record.reviewed(stop))
     }));
     if let Some(count) = table.differences.filter(|count| *count > 0) {
         let message =
@@ -172,6 +190,7 @@ pub(super) fn of_target(
 fn stops(pipeline: &PipelineView, can_monitor: bool) -> Vec<Problem> {
     let error = pipeline.error.as_deref().map(|error| Problem {
         hint: pipeline.hint.clone().filter(|_| can_monitor),
+        remedy: pipeline.remedy.clone().filter(|_| can_monitor),
         since_ms: pipeline.error_since_ms,
         ..Problem::new(
             Condition::Failing,
@@ -237,11 +256,16 @@ mod tests {
             ("starting", None, None, None, Condition::Starting),
         ] {
             let table = PipelineTableView {
-                error: table_error.map(str::to_owned),
+                stop: table_error.map(|text| TableStop::of(&Error::internal(text))),
                 lag_seconds: lag,
                 ..PipelineTableView::default()
             };
-            let problems = of_target(&pipeline(state, own_error), &table, true);
+            let problems = of_target(
+                &pipeline(state, own_error),
+                &table,
+                &StopRecord::default(),
+                true,
+            );
             assert_eq!(worst(&problems), expected, "{state} {table:?}");
         }
     }
@@ -257,7 +281,10 @@ mod tests {
                 lag_seconds: Some(lag),
                 ..PipelineTableView::default()
             };
-            assert_eq!(worst(&of_target(&paced, &table, true)), expected);
+            assert_eq!(
+                worst(&of_target(&paced, &table, &StopRecord::default(), true)),
+                expected
+            );
         }
     }
 
@@ -267,7 +294,12 @@ mod tests {
             pipeline("failed", Some("hr.salaries")),
             PipelineTableView::default(),
         );
-        let shown = |can_monitor| format!("{:?}", of_target(&failed, &table, can_monitor));
+        let shown = |can_monitor| {
+            format!(
+                "{:?}",
+                of_target(&failed, &table, &StopRecord::default(), can_monitor)
+            )
+        };
         assert!(shown(true).contains("hr.salaries"));
         assert!(shown(false).contains("Failing") && !shown(false).contains("hr.salaries"));
     }

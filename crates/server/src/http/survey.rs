@@ -9,9 +9,11 @@ use axum::extract::State;
 use axum::{Extension, Json};
 use futures::StreamExt;
 use serde_json::json;
+use tidegate_change::stop::{StopRecord, StopRemedy};
 use tidegate_change::view::{ViewState, ViewStatus};
-use tidegate_change::{AcceptedCauses, Code, Error, LastingWarning, LastingWarnings, Result};
+use tidegate_change::{Code, Error, LastingWarning, Result};
 use tidegate_cluster::metadata::{Refusal, TableId, TableState, TableStatus};
+use tidegate_engine::TableProblems;
 use tidegate_engine::access::{Caller, Permission};
 use tidegate_engine::batches::BatchStatus;
 use tidegate_engine::runtime::{pause, within};
@@ -177,17 +179,25 @@ impl<'a> Survey<'a> {
     }
 
     /// A table's problems, worst first. `stored` are those that reading the table revealed.
-    pub(super) fn problems(&self, table: &str, stored: Vec<Problem>) -> Vec<Problem> {
+    pub(super) fn problems(&self, table: &str, stored: StoredProblems) -> Vec<Problem> {
         let (feeds, can_monitor) = (self.feeds(table), self.caller.allows(Permission::Monitor));
         let mut found = Vec::new();
         for (pipeline, target) in &feeds {
-            found.extend(problems::of_target(pipeline, target, can_monitor));
+            found.extend(problems::of_target(
+                pipeline,
+                target,
+                &stored.stops,
+                can_monitor,
+            ));
         }
         if self.pipelines_error.is_some() {
             let message = "The status of the pipelines cannot be read.";
             found.push(Problem::new(Condition::Unknown, message));
         }
         found.extend(self.view(table).and_then(problems::of_view));
+        let stops = stored.stops.shown(Vec::new());
+        let has_stops = !stops.is_empty();
+        found.extend(stops.into_iter().map(Problem::of_stop));
         if let Some((id, state)) = self.tables.get(table) {
             if self.views.is_none() && may_be_view(state) {
                 let message = "The state of views could not be read in time.";
@@ -209,16 +219,17 @@ impl<'a> Survey<'a> {
                 }
                 // A pipeline reports its own failed batches.
                 TableStatus::Active if feeds.is_empty() => {
-                    found.extend(self.failed_batch(id, state));
+                    // The table's own record of a stop also tells whether it has been accepted.
+                    let is_recorded = |problem: &Problem| {
+                        has_stops && matches!(problem.remedy, Some(StopRemedy::Acknowledge { .. }))
+                    };
+                    let failed = self.failed_batch(id, state);
+                    found.extend(failed.filter(|problem| !is_recorded(problem)));
                 }
                 TableStatus::Active => {}
             }
         }
-        for problem in &mut found {
-            let offered = problem.hint.as_deref().and_then(AcceptedCauses::offered_by);
-            problem.accepts = offered.map(str::to_owned);
-        }
-        found.extend(stored);
+        found.extend(stored.others);
         found.sort_by_key(|problem| problem.state);
         found
     }
@@ -239,7 +250,7 @@ impl<'a> Survey<'a> {
             stored.insert(table, problems);
         }
         let message = "The table's warnings could not be read in time.";
-        let late = || vec![Problem::new(Condition::Unknown, message)];
+        let late = || StoredProblems::unread(Problem::new(Condition::Unknown, message));
         let all = |table| {
             (
                 table,
@@ -249,14 +260,13 @@ impl<'a> Survey<'a> {
         tables.iter().copied().map(all).collect()
     }
 
-    async fn read_warnings(&self, table: &str) -> (String, Vec<Problem>) {
+    async fn read_warnings(&self, table: &str) -> (String, StoredProblems) {
         let snapshot = self.serving.embedded.cluster().known_snapshot(table).await;
-        let warnings = snapshot.and_then(|snapshot| snapshot.domain(LastingWarnings::DOMAIN));
-        let problems = match warnings.map(LastingWarnings::into_vec) {
-            Ok(warnings) => of_warnings(&warnings),
+        let problems = match snapshot.and_then(|snapshot| TableProblems::of(&snapshot)) {
+            Ok(found) => StoredProblems::new(&found.warnings.into_vec(), found.stops),
             // A pipeline can fail on a table before it has created it.
-            Err(error) if error.code() == Code::TableNotFound => Vec::new(),
-            Err(error) => vec![Problem::of_error(Condition::Unreadable, &error)],
+            Err(error) if error.code() == Code::TableNotFound => StoredProblems::default(),
+            Err(error) => StoredProblems::unread(Problem::of_error(Condition::Unreadable, &error)),
         };
         (table.to_owned(), problems)
     }
@@ -273,6 +283,24 @@ impl<'a> Survey<'a> {
     }
 }
 
-pub(super) fn of_warnings(warnings: &[LastingWarning]) -> Vec<Problem> {
-    warnings.iter().map(Problem::of_warning).collect()
+/// What reading a table has revealed.
+#[derive(Default)]
+pub(super) struct StoredProblems {
+    stops: StopRecord,
+    others: Vec<Problem>,
+}
+
+impl StoredProblems {
+    pub(super) fn new(warnings: &[LastingWarning], stops: StopRecord) -> Self {
+        let others = warnings.iter().map(Problem::of_warning).collect();
+        Self { stops, others }
+    }
+
+    /// Those of a table that could not be read, for this reason.
+    pub(super) fn unread(problem: Problem) -> Self {
+        Self {
+            others: vec![problem],
+            ..Self::default()
+        }
+    }
 }

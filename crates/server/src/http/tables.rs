@@ -8,19 +8,20 @@ use axum::{Extension, Json};
 use futures::StreamExt;
 use serde_json::{Value, json};
 use tidegate_apply::is_not_null;
+use tidegate_change::stop::AcceptanceTerm;
 use tidegate_change::types::sql_name;
 use tidegate_change::{Error, Result, TableSpec, TableVersion};
 use tidegate_delta::TableSnapshot;
 use tidegate_engine::access::{Caller, Permission};
 use tidegate_engine::lineage::Lineage;
 use tidegate_engine::reader::resolved_spec;
-use tidegate_engine::{HistoryLine, KeyRangeInfo, Reader, TableDescription};
+use tidegate_engine::{HistoryLine, KeyRangeInfo, Reader, StopNotes, TableDescription};
 
 use super::activity::{Commit, ExpectationTotals};
 use super::failure::Reply;
 use super::pipelines::{partitions, recent_lag};
 use super::problems::{Condition, Problem, worst};
-use super::survey::{Survey, of_warnings};
+use super::survey::{StoredProblems, Survey};
 use super::{Acknowledgement, Site, TableQuery};
 
 const CONCURRENT_TABLES: usize = 8;
@@ -146,9 +147,14 @@ pub(super) async fn acknowledge(
 ) -> Reply {
     let serving = site.serving()?;
     let embedded = Arc::clone(&serving.embedded);
-    let work = async move { embedded.acknowledge(&query.table, &codes).await };
-    let warnings = serving.threads.run(work).await?;
-    Ok(Json(json!({"warnings": warnings})))
+    let work = async move {
+        let notes = StopNotes::new(&embedded, &query.table);
+        notes.acknowledge(&codes, AcceptanceTerm::Pending).await
+    };
+    let done = serving.threads.run(work).await?;
+    Ok(Json(
+        json!({"warnings": done.warnings, "accepted_codes": done.accepted_codes}),
+    ))
 }
 
 /// Runs `REFRESH MATERIALIZED VIEW` with the caller's roles, which must also cover the view's inputs.
@@ -172,7 +178,7 @@ async fn summary_or_error(site: &Site, survey: &Survey<'_>, reader: &Reader, nam
         Err(error) => status(
             survey,
             name,
-            vec![Problem::of_error(Condition::Unreadable, &error)],
+            StoredProblems::unread(Problem::of_error(Condition::Unreadable, &error)),
         ),
     }
 }
@@ -191,7 +197,8 @@ async fn summary(
     let rejects = site.activity.rejects(&id, &log, &snapshot).await?;
     let description =
         TableDescription::of(name, embedded.lake().shown(&table.location), &snapshot, 0)?;
-    let mut summary = status(survey, name, of_warnings(&description.warnings));
+    let stored = StoredProblems::new(&description.warnings, description.stop_record);
+    let mut summary = status(survey, name, stored);
     for (field, value) in [
         ("location", json!(description.location)),
         ("version", json!(description.version)),
@@ -211,7 +218,7 @@ async fn summary(
 }
 
 /// What is known about a table even if it cannot be read.
-fn status(survey: &Survey<'_>, name: &str, stored: Vec<Problem>) -> Value {
+fn status(survey: &Survey<'_>, name: &str, stored: StoredProblems) -> Value {
     let problems = survey.problems(name, stored);
     let pipelines = survey.feeds(name).into_iter().map(
         |(pipeline, target)| json!({"name": pipeline.name, "lag_seconds": target.lag_seconds}),

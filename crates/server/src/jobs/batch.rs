@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use tidegate_apply::work::{SourceFile, SourceInput};
 use tidegate_change::spec::Dialect;
-use tidegate_change::{BatchId, BatchResult, Code, Digest, Error, Result};
+use tidegate_change::{BatchId, BatchResult, Code, Digest, Error, Result, StopRemedy};
 use tidegate_cluster::metadata::{
     BatchKey, Job, JobOutcome, JobRequest, JobType, OffsetRange, Passable, ProducerSequence,
     TableId, WORK_BYTES_MAX,
@@ -459,7 +459,7 @@ async fn join_other(
         "table {}: batch {id} is running with different content (job {})",
         asked.table, job.request.id
     );
-    Err(Error::new(Code::BatchContentMismatch, message))
+    Err(Error::new(Code::BatchContentMismatch, message).with_remedy(StopRemedy::RETRY))
 }
 
 /// Lists a job's sources again, and rejects them if they have changed.

@@ -67,7 +67,7 @@ pub(crate) fn summary(state: &State, job: &Job) -> v1::Job {
         message.deadline = Some(timestamp(outage.deadline_ms));
     }
     message.outage =
-        outage::of_queue(state, job).map(|outage| error_message(&Arc::new(outage_of(job, outage))));
+        outage::of_queue(state, job).map(|outage| error_message(&outage_of(job, outage)));
     let status = match job.outcome() {
         None if owner.is_none() || !matches!(wait, None | Some(Wait::Table(..))) => {
             v1::JobState::Queued
@@ -79,19 +79,7 @@ pub(crate) fn summary(state: &State, job: &Job) -> v1::Job {
         }
         Some(JobOutcome::Succeeded(_)) => v1::JobState::Succeeded,
         Some(JobOutcome::Failed(failure)) => {
-            let JobFailure {
-                code,
-                message: text,
-                hint,
-                causes,
-                ..
-            } = failure.clone();
-            message.error = Some(v1::BatchError {
-                code,
-                message: text,
-                hint,
-                causes,
-            });
+            message.error = Some(error_message(&failure.to_error()));
             v1::JobState::Failed
         }
         Some(JobOutcome::Cancelled) => v1::JobState::Cancelled,

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use tidegate_capture::{Address, Dialect};
-use tidegate_change::{Code, Error, Result};
+use tidegate_change::{Code, Error, Result, StopRemedy};
 use tidegate_engine::embedded::origin::{Relation, SourceOrigin};
 use tidegate_engine::runtime::within;
 use tidegate_postgres::{Connection, Slot};
@@ -82,7 +82,7 @@ pub(crate) async fn restart_polls(
             Code::SourceReset,
             format!("{change}, which is unrelated to it"),
         );
-        return Err(error.with_hint(wrong_url_hint(pipeline, address)));
+        return Err(with_url_hint(error, pipeline, address));
     }
     for table in session.checkpoint.tables.values_mut() {
         table.database_mut().poll = None;
@@ -90,11 +90,21 @@ pub(crate) async fn restart_polls(
     Ok(())
 }
 
-fn wrong_url_hint(pipeline: &str, address: &Address) -> String {
-    format!(
-        "correct the URL; only if {address} is the new source, run `tidegate pipeline recopy {pipeline}` to replace the \
-         rows of all tables with its rows"
-    )
+fn recopy_all(pipeline: &str) -> StopRemedy {
+    StopRemedy::Recopy {
+        pipeline: pipeline.to_owned(),
+        table: None,
+        source: None,
+    }
+}
+
+fn with_url_hint(error: Error, pipeline: &str, address: &Address) -> Error {
+    let remedy = recopy_all(pipeline);
+    let hint = format!(
+        "correct the URL; only if {address} is the new source, run `{}` to replace the rows of all tables with its rows",
+        remedy.command()
+    );
+    error.with_hint(hint).with_remedy(remedy)
 }
 
 async fn slot_database(slot: &Slot, address: &Address) -> Result<Option<String>> {
@@ -114,12 +124,13 @@ pub(crate) async fn explain_gap(
     checkpoint: &Checkpoint,
     address: &Address,
 ) -> Error {
-    match describe(checkpoint, address).await {
-        Some(change) => error
-            .context(change)
-            .with_hint(wrong_url_hint(pipeline, address)),
-        None => error.with_hint(format!(
-            "run `tidegate pipeline recopy {pipeline}` to copy all tables again"
-        )),
+    if let Some(change) = describe(checkpoint, address).await {
+        return with_url_hint(error.context(change), pipeline, address);
     }
+    let remedy = recopy_all(pipeline);
+    let hint = format!(
+        "run `{}` to copy all tables again, which removes the current rows that the source lacks",
+        remedy.command()
+    );
+    error.with_hint(hint).with_remedy(remedy)
 }

@@ -48,9 +48,11 @@ impl MirrorSession {
                 Ok(()) => drop(delivered.insert(name, delivery)),
                 Err(error) if error.code().is_interruption() => return Err(error),
                 Err(error) if error.code() == Code::DuplicateKey => {
-                    self.session.halt(&name, HaltCause::DuplicateKeys, &error);
+                    self.session
+                        .stops_mut()
+                        .halt(&name, HaltCause::DuplicateKeys, &error);
                 }
-                Err(error) => self.fail(&name, &error),
+                Err(error) => self.stops_mut().fail(&name, &error),
             }
         }
 
@@ -68,7 +70,7 @@ impl MirrorSession {
                 .await
             {
                 delivered.remove(&name);
-                self.fail(&name, &error);
+                self.stops_mut().fail(&name, &error);
             }
         }
         Box::pin(self.commit_together(delivered)).await
@@ -76,7 +78,7 @@ impl MirrorSession {
 
     /// Parks the events of a halted table, and checks that a whole copy has each value of `keys` once.
     async fn review_delivery(&self, name: &str, delivery: &mut mirror::Delivery) -> Result<()> {
-        if self.is_parking(name) {
+        if self.stops().is_parking(name) {
             return parking::park_events(delivery);
         }
         let table = MirrorName::parse(name).table;
@@ -120,7 +122,7 @@ impl MirrorSession {
         for (shares, error) in errors {
             for (name, _) in shares {
                 committed.remove(&name);
-                self.fail(&name, &error);
+                self.stops_mut().fail(&name, &error);
             }
         }
         Ok(committed)
@@ -150,7 +152,7 @@ impl MirrorSession {
                 if error.code().is_interruption() {
                     return Err(error);
                 }
-                self.fail(table, &error);
+                self.stops_mut().fail(table, &error);
             }
         }
         Ok(errors)

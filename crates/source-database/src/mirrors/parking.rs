@@ -42,8 +42,8 @@ impl MirrorSession {
 
     /// See [`Status::park`].
     pub(super) fn try_parking(&mut self, name: &str) -> bool {
-        if self.is_parking(name) {
-            return self.retried_error(name).is_none();
+        if self.stops().is_parking(name) {
+            return self.stops().retried_error(name).is_none();
         }
         let table = MirrorName::parse(name).table;
         if self.stored(table).is_none() || !self.target(table).is_some_and(is_irreplaceable) {
@@ -52,13 +52,16 @@ impl MirrorSession {
 
         // Only an invalid change waits for the user. Any other cause, such as an unreachable lake, would fail to park too.
         let error = self
+            .stops()
             .retried_error(name)
             .filter(|error| error.kind() == Kind::Invalid);
         if let Some(error) = error {
-            self.session.halt(name, HaltCause::LastingFailure, &error);
+            self.session
+                .stops_mut()
+                .halt(name, HaltCause::LastingFailure, &error);
         }
-        self.begin_parking(name);
-        let is_parking = self.is_parking(name);
+        self.stops_mut().begin_parking(name);
+        let is_parking = self.stops().is_parking(name);
         if is_parking {
             self.parked.insert(table.to_owned());
             let message =
@@ -80,7 +83,10 @@ impl MirrorSession {
         for table in self.parked.clone() {
             let progress = self.checkpoint.tables.get(&table);
             let has_continued = progress.is_some_and(|progress| progress.halts.is_empty());
-            if !has_continued || self.target(&table).is_none() || !self.session.is_due(&table) {
+            if !has_continued
+                || self.target(&table).is_none()
+                || !self.session.stops().is_due(&table)
+            {
                 continue;
             }
             match Box::pin(self.replay(&table)).await {
@@ -92,12 +98,13 @@ impl MirrorSession {
                     } else {
                         "applied its parked changes"
                     };
-                    self.session.succeed(&table);
+                    self.session.stops_mut().succeed(&table);
                     self.report(News::Event(&table, message));
                 }
                 Err(error) if error.code().is_interruption() => return Err(error),
                 Err(error) => self
                     .session
+                    .stops_mut()
                     .fail(&table, &error.context("its parked changes")),
             }
         }

@@ -63,16 +63,16 @@ impl Status for MirrorSession {
     /// The members of a table also wait while the replay of its parked changes fails.
     fn is_due(&self, name: &str) -> bool {
         let table = MirrorName::parse(name).table;
-        self.session.is_due(name)
-            && (!self.parked.contains(table) || self.retried_error(table).is_none())
+        self.session.stops().is_due(name)
+            && (!self.parked.contains(table) || self.stops().retried_error(table).is_none())
     }
 
     fn halt(&mut self, table: &str, cause: HaltCause, error: &Error) {
-        self.session.halt(table, cause, error);
+        self.session.stops_mut().halt(table, cause, error);
     }
 
     fn is_halted(&self, table: &str) -> bool {
-        self.session.is_halted(table)
+        self.session.stops().is_halted(table)
     }
 
     fn park(&mut self, table: &str) -> bool {
@@ -80,19 +80,19 @@ impl Status for MirrorSession {
     }
 
     fn takes_log(&self, table: &str) -> bool {
-        Status::is_due(self, table) || self.is_parking_due(table)
+        Status::is_due(self, table) || self.stops().is_parking_due(table)
     }
 
     fn has_failed(&self, table: &str) -> bool {
-        self.session.has_failed(table)
+        self.session.stops().has_failed(table)
     }
 
     fn fail(&mut self, table: &str, error: &Error) {
-        self.session.fail(table, error);
+        self.session.stops_mut().fail(table, error);
     }
 
     fn succeed(&mut self, table: &str) {
-        self.session.succeed(table);
+        self.session.stops_mut().succeed(table);
     }
 
     fn lag(&self, name: &str) -> Lag {
@@ -110,7 +110,7 @@ impl Status for MirrorSession {
 
     fn set_lag(&mut self, name: &str, mut lag: Lag) {
         // The table lacks the changes that it has parked.
-        if self.is_parking(name) {
+        if self.stops().is_parking(name) {
             lag = Lag {
                 pending: lag.pending.max(1),
                 events: None,

@@ -53,7 +53,7 @@ async fn has_guarded_values(
     // A failing table may have been stopped by the guard.
     let Some(known) = stored
         .column(name)
-        .filter(|_| !session.has_failed(table) && !stored.spec.excludes(name))
+        .filter(|_| !session.stops().has_failed(table) && !stored.spec.excludes(name))
     else {
         return Ok(false);
     };

@@ -111,7 +111,7 @@ fn accept_copy(session: &mut Session, name: &str) {
         .iter()
         .flat_map(|source| session.spec.targets(source));
     let has_history = targets.any(|target| target.name == table && has_history(&target));
-    let halted = session.end_halts(name);
+    let halted = session.stops_mut().end_halts(name);
 
     let database = session.checkpoint.database();
     let mirrors = [

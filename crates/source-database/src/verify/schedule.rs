@@ -244,7 +244,7 @@ fn record(session: &mut Session, update: &Update) {
             PassEffect::Halt(HaltCause::MissedChanges, _)
                 if !session.progress(table).database().halts_at_missed_changes => {}
             PassEffect::Halt(cause, error) => {
-                session.halt(&name, *cause, error);
+                session.stops_mut().halt(&name, *cause, error);
                 // If an edit of the file continues the table, its differences are still there.
                 make_due(session, table);
             }

@@ -13,7 +13,7 @@ impl Driver<'_> {
     pub(super) fn due(&self) -> BTreeSet<String> {
         let tables = self.session.checkpoint.tables.iter();
         let due = tables.filter(|(table, progress)| {
-            !progress.log().behind.is_empty() && self.session.is_due(table)
+            !progress.log().behind.is_empty() && self.session.stops().is_due(table)
         });
         due.map(|(table, _)| table.clone()).collect()
     }
@@ -38,14 +38,14 @@ impl Driver<'_> {
             let missed = match self.missed(&table) {
                 Ok(missed) => missed,
                 Err(error) => {
-                    self.session.fail(&table, &error);
+                    self.session.stops_mut().fail(&table, &error);
                     continue;
                 }
             };
             let named = missed.iter().map(|(p, from)| (p.to_string(), *from));
             self.session.progress(&table).log_mut().behind = named.collect();
             if missed.is_empty() {
-                self.session.succeed(&table);
+                self.session.stops_mut().succeed(&table);
                 continue;
             }
             for (partition, from) in missed {
@@ -149,8 +149,8 @@ impl Driver<'_> {
             }
         }
         match failure {
-            Some(failure) => self.session.fail(table, &failure.into()),
-            None => self.session.succeed(table),
+            Some(failure) => self.session.stops_mut().fail(table, &failure.into()),
+            None => self.session.stops_mut().succeed(table),
         }
     }
 }

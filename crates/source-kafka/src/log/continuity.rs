@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use tidegate_change::{Code, Error, Result};
+use tidegate_change::{Code, Error, Result, StopRemedy};
 use tidegate_decode::routing::altered_table;
 
 use super::driver::Driver;
@@ -327,7 +327,7 @@ impl Driver<'_> {
         if !is_stored {
             progress.log_mut().floors.clear();
             progress.log_mut().resets.clear();
-            progress.log_mut().stops.clear();
+            progress.noticed.clear();
             progress.log_mut().accepted_ends.clear();
         }
         let LogTableProgress { behind, resets, .. } = progress.log_mut();
@@ -339,7 +339,7 @@ impl Driver<'_> {
             behind.extend(from.map(|from| (partition.to_string(), from)));
         }
         self.session.progress(table).log_mut().behind.extend(behind);
-        self.session.succeed(table);
+        self.session.stops_mut().succeed(table);
     }
 
     /// The first offset, below the reader's, that may hold a record that a table lacks.
@@ -376,13 +376,19 @@ impl Driver<'_> {
         let topic = partition
             .rsplit_once('/')
             .map_or(partition, |(topic, _)| topic);
-        let pipeline = match self.session.options.definition {
-            Some(_) => self.session.spec.name(),
-            None => "-f FILE",
+        let is_stored = self.session.options.definition.is_some();
+        let remedy = StopRemedy::Seek {
+            pipeline: is_stored.then(|| self.session.spec.name().to_owned()),
+            table: table.to_owned(),
+            topic: topic.to_owned(),
         };
-        Error::new(code, message).with_hint(format!(
-            "to accept the gap, run `tidegate pipeline seek {pipeline} --table {table} --topic {topic} --to earliest`; then snapshot the source table again"
-        ))
+        let hint = format!(
+            "to accept the gap, run `{}`; then snapshot the source table again with `source.on_resnapshot: sync`, which replaces all rows",
+            remedy.command()
+        );
+        Error::new(code, message)
+            .with_hint(hint)
+            .with_remedy(remedy)
     }
 }
 

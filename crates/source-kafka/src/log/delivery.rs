@@ -121,7 +121,7 @@ impl Driver<'_> {
             .collect();
         let committed = Box::pin(self.session.commit(deliveries)).await?;
         for table in new.iter().filter(|table| committed.contains(*table)) {
-            for warning in self.partial_histories(table) {
+            for warning in self.partial_histories(table, "snapshot the source table again") {
                 self.warnings.push((Some(table.clone()), warning));
             }
         }

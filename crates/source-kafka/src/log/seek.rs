@@ -214,7 +214,7 @@ impl Driver<'_> {
                 ));
             }
             self.accept_stops(table);
-            self.session.succeed(table);
+            self.session.stops_mut().succeed(table);
             let Some(to) = step.to_offset else { continue };
             if to < self.next(&partition) {
                 self.leave_behind(table, &partition, to);

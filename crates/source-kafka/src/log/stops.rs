@@ -6,28 +6,19 @@
 
 use std::collections::BTreeMap;
 
-use tidegate_change::{Code, Result, Warning};
+use tidegate_change::{Result, Warning};
 use tidegate_stream::session::Delivery;
 
 use super::driver::Driver;
 use crate::progress::HasLogTable;
 
 impl Driver<'_> {
-    /// Stores a warning with a table. If the table has a key and has not accepted the code, the warning also stops it.
+    /// Stores a warning with a table. If the table has a key, the warning also stops it until it is accepted.
     pub(super) async fn stop_or_warn(&mut self, table: &str, warning: Warning) -> Result<()> {
-        let stops = &self.session.progress(table).log().stops;
-        if stops.iter().any(|known| known.code == warning.code) {
-            return Ok(());
-        }
         if self.session.stored(table).is_some() {
             let (_, spec) = self.session.host.sink.latest(table).await?;
-            match self.session.check_stop(table, &warning).await {
-                Err(error) if error.code() != Code::TableWouldDiffer => return Err(error),
-                Err(_) if !spec.keys.is_empty() => {
-                    let progress = self.session.progress(table);
-                    progress.log_mut().stops.push(warning.clone());
-                }
-                _ => {}
+            if !spec.keys.is_empty() && !self.session.stops_mut().notice(table, &warning) {
+                return Ok(());
             }
         }
         self.session.warn(Some(table), warning).await
@@ -42,7 +33,7 @@ impl Driver<'_> {
         for (table, delivery) in &*deliveries {
             if let Err(error) = self.check_stops(table, &delivery.keys).await {
                 self.session.options.stop.check()?;
-                self.session.fail(table, &error);
+                self.session.stops_mut().fail(table, &error);
                 stopped.push(table.clone());
             }
         }
@@ -51,9 +42,10 @@ impl Driver<'_> {
     }
 
     async fn check_stops(&mut self, table: &str, source_keys: &[String]) -> Result<()> {
-        while let Some(warning) = self.session.progress(table).log().stops.last().cloned() {
-            self.session.check_stop(table, &warning).await?;
-            self.session.progress(table).log_mut().stops.pop();
+        let noticed = self.session.progress(table).noticed.clone();
+        if !noticed.is_empty() {
+            self.session.stops().check(table, &noticed).await?;
+            self.accept_stops(table);
         }
 
         let is_start_chosen =
@@ -61,7 +53,8 @@ impl Driver<'_> {
         if is_start_chosen || !self.session.positions_of(table, "").is_empty() {
             return Ok(());
         }
-        let Some(mut warning) = self.partial_histories(table).pop() else {
+        let remedy = "snapshot the source table again, and then set source.kafka.start to earliest";
+        let Some(warning) = self.partial_histories(table, remedy).pop() else {
             return Ok(());
         };
         // Only the table's spec says whether it has a key, and only an existing table can accept a code.
@@ -70,15 +63,16 @@ impl Driver<'_> {
         if spec.keys.is_empty() || !snapshot.files.is_empty() {
             return Ok(());
         }
-        warning
-            .message
-            .push_str(", and then set source.kafka.start to earliest");
-        self.session.check_stop(table, &warning).await
+        self.session
+            .stops()
+            .check(table, &[warning])
+            .await
+            .map(drop)
     }
 
-    /// Lets a table continue after a seek.
+    /// Lets a table continue after a seek or an acceptance, which covers the records that its topics have now.
     pub(super) fn accept_stops(&mut self, table: &str) {
-        if std::mem::take(&mut self.session.progress(table).log_mut().stops).is_empty() {
+        if !self.session.stops_mut().end_noticed(table) {
             return;
         }
         let ranges = self.extent.ranges.iter();

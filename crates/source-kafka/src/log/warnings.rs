@@ -20,9 +20,10 @@ impl Driver<'_> {
             let first = spec.sequence_by.as_ref().and_then(|by| by.names().first());
             if first.is_some_and(|name| name == "_source_offset") {
                 let message = format!(
-                    "{cause}, so `_source_offset` no longer orders a key's changes and new ones may be ignored as late; load a new table that is sequenced by a column of the events"
+                    "{cause}, so `_source_offset` no longer orders a key's changes and new ones may be ignored as late"
                 );
-                let warning = Warning::new(WarningCode::OffsetOrder, message);
+                let warning = Warning::new(WarningCode::OffsetOrder, message)
+                    .with_remedy("load a new table that is sequenced by a column of the events");
                 self.damages.push((table, warning));
             }
         }
@@ -96,15 +97,15 @@ impl Driver<'_> {
     }
 
     /// For a table's first batch.
-    pub(super) fn partial_histories(&self, table: &str) -> Vec<Warning> {
+    pub(super) fn partial_histories(&self, table: &str, remedy: &str) -> Vec<Warning> {
         let topics = self.session.checkpoint.log().topics.iter();
         let partial = topics
             .filter(|(name, topic)| topic.is_partial && !self.sources_of(table, name).is_empty());
         let warning = |name: &String| {
             let message = format!(
-                "topic {name} had lost its first records before the pipeline started, so older rows may be missing; snapshot the source table again"
+                "topic {name} had lost its first records before the pipeline started, so older rows may be missing"
             );
-            Warning::new(WarningCode::IncompleteHistory, message)
+            Warning::new(WarningCode::IncompleteHistory, message).with_remedy(remedy)
         };
         partial.map(|(name, _)| warning(name)).collect()
     }
@@ -151,9 +152,10 @@ impl Driver<'_> {
             };
             if is_exposed && self.sources_of(&table, topic).iter().any(is_before) {
                 let message = format!(
-                    "the table was behind topic {topic} for longer than its delete.retention.ms, so compaction may have removed deletes; drop the table to load it again, and raise that setting"
+                    "the table was behind topic {topic} for longer than its delete.retention.ms, so compaction may have removed deletes"
                 );
-                let warning = Warning::new(WarningCode::CompactedDeletes, message);
+                let warning = Warning::new(WarningCode::CompactedDeletes, message).with_remedy(
+"raise that setting, and drop the table to load it again, which discards its history and the rows that the topic no longer has");
                 let warning = warning.at(format!("{partition} offset {hole}"));
                 if self.extent.assumed_compacted.contains(topic) {
                     self.warnings.push((Some(table), warning));

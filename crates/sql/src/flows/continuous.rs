@@ -161,14 +161,12 @@ pub(super) async fn run(
 
 /// A table keeps the types of its first run, so declaring another one does not help a stream that has stopped.
 fn with_rescue_hint(error: Error) -> Error {
-    let is_of_record = matches!(error.code(), Code::InvalidValue | Code::InvalidRecord)
-        && error.to_string().contains(" line ");
-    if !is_of_record {
+    if !matches!(error.code(), Code::InvalidValue | Code::InvalidRecord) {
         return error;
     }
     let remedy = error.hint().unwrap_or("correct the file").to_owned();
     error.with_hint(format!(
-        "{remedy}, or SET {FILE_RULES} = spark to continue, with such values in _rescued_data; another type needs DROP TABLE and schemaHints"
+        "{remedy}, or SET {FILE_RULES} = spark to continue past invalid lines, with their values in _rescued_data; another type needs DROP TABLE and schemaHints"
     ))
 }
 

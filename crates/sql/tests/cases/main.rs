@@ -36,6 +36,7 @@ fn run_file(path: &Path) -> Result<(), Failed> {
     let directory = tempfile::tempdir()?;
     std::env::set_current_dir(&directory)?;
     let options = OpenOptions {
+        stop_reader: Some(tidegate_pipeline::table_stop),
         checkpoint_reader: Some(tidegate_pipeline::table_inputs),
         ..OpenOptions::default()
     };

@@ -13,8 +13,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
-use tidegate_change::pipeline::HaltCause;
-use tidegate_change::{Digest, LastingWarnings, SharedMap, TableVersion};
+use tidegate_change::pipeline::{HaltCause, MirrorName};
+use tidegate_change::{Digest, LastingWarnings, SharedMap, StopRemedy, TableVersion, Warning};
 use tidegate_cluster::metadata::TableId;
 use tidegate_engine::embedded::origin::SourceOrigin;
 
@@ -90,6 +90,9 @@ pub struct TableProgress {
     /// Whether it has several sources, and was checked for a key that tells them apart.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) has_checked_sources: bool,
+    /// How many sources it had then. 0.8.0 did not store that.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) checked_sources_count: Option<usize>,
     /// Whether an earlier release has warned about the hidden columns that a later entry overrides, if there are any.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) has_checked_hiding: bool,
@@ -107,6 +110,9 @@ pub struct TableProgress {
     /// By the name of the table or of a member: why it is stopped until a command continues it.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub halts: BTreeMap<String, TableHalt>,
+    /// The causes that no retry would find again. They keep the table from committing until they are accepted.
+    #[serde(rename = "stops", skip_serializing_if = "Vec::is_empty")]
+    pub noticed: Vec<Warning>,
     /// Whether its rejects may have parked changes that have not been replayed.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_parked: bool,
@@ -139,13 +145,26 @@ pub struct TableHalt {
 }
 
 impl TableHalt {
-    /// The hint of a halt starts with this text, which the command and a backtick follow.
-    pub(crate) const HINT_START: &str = "to continue with the source's rows, run `";
+    /// What continues the halted table or member with this name.
+    pub(crate) fn remedy(pipeline: &str, name: &str) -> StopRemedy {
+        let MirrorName { table, source } = MirrorName::parse(name);
+        StopRemedy::Recopy {
+            pipeline: pipeline.to_owned(),
+            table: Some(table.to_owned()),
+            source: source.map(str::to_owned),
+        }
+    }
+}
 
-    /// The command in the hint of an error, if that is the error of a halt.
+impl TableProgress {
+    /// The table's error. The remedy of a halt follows from its name, because 0.8.0 stored only its text.
     #[must_use]
-    pub fn command_in(hint: &str) -> Option<&str> {
-        Some(hint.strip_prefix(Self::HINT_START)?.split_once('`')?.0)
+    pub fn failure(&self, pipeline: &str) -> Option<Failure> {
+        let mut failure = self.error.clone()?;
+        if let Some(name) = self.halts.keys().next() {
+            failure.remedy = Some(TableHalt::remedy(pipeline, name));
+        }
+        Some(failure)
     }
 }
 

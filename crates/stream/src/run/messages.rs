@@ -1,41 +1,30 @@
 //! Reports as gRPC messages, and back.
 
-use tidegate_change::{Error, Result};
+use tidegate_change::{Error, Result, StopRemedy};
 use tidegate_rpc::batch::{result_from, result_message};
 use tidegate_rpc::v1;
 
 use crate::run::{Failure, Report, TableReport};
 
 impl From<Failure> for v1::BatchError {
-    fn from(
-        Failure {
-            code,
-            message,
-            hint,
-        }: Failure,
-    ) -> Self {
+    fn from(failure: Failure) -> Self {
         Self {
-            code,
-            message,
-            hint,
+            code: failure.code,
+            message: failure.message,
+            hint: failure.hint,
             causes: Vec::new(),
+            remedy: failure.remedy.as_ref().map(StopRemedy::to_json),
         }
     }
 }
 
 impl From<v1::BatchError> for Failure {
-    fn from(
-        v1::BatchError {
-            code,
-            message,
-            hint,
-            ..
-        }: v1::BatchError,
-    ) -> Self {
+    fn from(error: v1::BatchError) -> Self {
         Self {
-            code,
-            message,
-            hint,
+            code: error.code,
+            message: error.message,
+            hint: error.hint,
+            remedy: error.remedy.as_deref().and_then(StopRemedy::from_json),
         }
     }
 }

@@ -52,6 +52,22 @@ pub struct RunOptions {
     pub deliveries: Deliveries,
 }
 
+impl RunOptions {
+    /// Passes the progress of a pipeline to the observer, or logs it.
+    pub(crate) fn notify(&self, pipeline: &str, event: Event<'_>) {
+        if let Event::Committed(results) = event {
+            self.activity.note_batch(results);
+        }
+        match (&self.observer, event) {
+            (Some(observer), _) => observer(event),
+            (None, Event::Failed(error)) => tracing::warn!(pipeline, %error, "pipeline error"),
+            (None, Event::Notice(text) | Event::Warned(text)) => tracing::warn!(pipeline, "{text}"),
+            (None, Event::Progress(text)) => tracing::info!(pipeline, "{text}"),
+            (None, Event::Committed(_)) => {}
+        }
+    }
+}
+
 impl fmt::Debug for RunOptions {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("RunOptions")

@@ -4,7 +4,8 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 use serde_json::json;
-use tidegate_change::{BatchResult, Error, Result, Warnings};
+use tidegate_change::stop::TableStop;
+use tidegate_change::{BatchResult, Error, Result, StopRemedy, Warnings};
 use tidegate_cluster::metadata::{PIPELINE_PREFIX, PipelineEvent, TableState};
 use tidegate_rpc::status::{causes_of, error_from};
 
@@ -20,6 +21,23 @@ pub struct Failure {
     pub message: String,
     /// How to fix it; may be empty.
     pub hint: String,
+    /// The step that the hint names, if a program can take it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub remedy: Option<StopRemedy>,
+}
+
+impl Failure {
+    /// The stop of a table that has this error in a pipeline.
+    #[must_use]
+    pub fn into_stop(self, pipeline: &str) -> TableStop {
+        TableStop {
+            code: self.code,
+            message: self.message,
+            hint: self.hint,
+            remedy: self.remedy,
+            pipeline: Some(pipeline.to_owned()),
+        }
+    }
 }
 
 impl From<&Error> for Failure {
@@ -31,6 +49,7 @@ impl From<&Error> for Failure {
             code: error.code().to_string(),
             message: message.chars().take(MESSAGE_CHARS_MAX).collect(),
             hint: error.hint().unwrap_or_default().to_owned(),
+            remedy: error.remedy().cloned(),
         }
     }
 }
@@ -41,6 +60,7 @@ impl From<&PipelineEvent> for Failure {
             code: event.code.clone().unwrap_or_default(),
             message: event.message.clone(),
             hint: event.hint.clone().unwrap_or_default(),
+            remedy: None,
         }
     }
 }
@@ -48,6 +68,7 @@ impl From<&PipelineEvent> for Failure {
 impl From<&Failure> for Error {
     fn from(failure: &Failure) -> Self {
         error_from(&failure.code, &failure.message, &failure.hint, Vec::new())
+            .with_remedy(failure.remedy.clone())
     }
 }
 

@@ -82,7 +82,7 @@ impl Session {
         let mut committed = BTreeSet::from_iter(deliveries.keys().cloned());
         for (table, error) in self.try_commit(deliveries).await? {
             committed.remove(&table);
-            self.fail(&table, &error);
+            self.stops_mut().fail(&table, &error);
         }
         Ok(committed)
     }
@@ -120,7 +120,7 @@ impl Session {
             match result {
                 Ok(result) => {
                     self.progress(&table).batch = self.batch_number(&table).cast_signed();
-                    self.succeed(&table);
+                    self.stops_mut().succeed(&table);
                     results.push(result);
                 }
                 Err(error) if error.code() == Code::Fenced || self.is_stop(&error) => {

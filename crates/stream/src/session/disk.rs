@@ -10,7 +10,6 @@ use tidegate_change::spec::MaintenanceMode;
 use tidegate_change::{Code, Error, Result};
 
 use super::Session;
-use crate::host::backoff;
 
 /// The `trigger.max_interval` of a mirror whose disk is filling.
 const FILLING_INTERVAL_MAX: Duration = Duration::from_secs(5 * 60);
@@ -39,16 +38,8 @@ impl Session {
         }
 
         // A retry would read the log or the source table again.
-        let full = Code::StorageFull.to_string();
-        if self.retries.values().any(|retry| retry.last.code == full)
-            && self.lack_of_room().await.is_some()
-        {
-            let now = self.host.elapsed();
-            for retry in self.retries.values_mut() {
-                if retry.last.code == full {
-                    retry.due = now + backoff(retry.count.max(3));
-                }
-            }
+        if self.stops().is_retried_for(Code::StorageFull) && self.lack_of_room().await.is_some() {
+            self.stops_mut().postpone(Code::StorageFull);
         }
         Ok(())
     }

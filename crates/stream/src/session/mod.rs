@@ -8,7 +8,6 @@ mod commit;
 mod completion;
 mod disk;
 mod early_ddl;
-mod halts;
 mod history;
 mod milestones;
 mod pacing;
@@ -18,6 +17,7 @@ mod recovery;
 mod saving;
 mod settings;
 mod states;
+mod stops;
 mod targets;
 mod warnings;
 
@@ -25,8 +25,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidegate_change::pipeline::{MirrorName, members_of};
-use tidegate_change::quoting::printable;
 use tidegate_change::{Code, Error, Result, SharedMap, TableVersion};
 use tidegate_cluster::metadata::{
     Outcome, PIPELINE_PREFIX, PipelineChange, PipelineRecord, TableId, TableState,
@@ -36,6 +34,7 @@ use tidegate_engine::embedded::origin::SourcedTable;
 pub use commit::Delivery;
 pub use milestones::Milestones;
 pub use recovery::BackupFilter;
+pub use stops::{StopStatus, TableStops};
 
 use self::completion::Basis;
 use self::disk::DiskWatch;
@@ -45,45 +44,16 @@ use self::recovery::Recovery;
 use self::saving::Saving;
 use self::settings::PendingSettings;
 use self::states::Observations;
+use self::stops::TableRetry;
 use crate::checkpoint::published::StatusFiles;
 use crate::checkpoint::{Checkpoint, TableProgress};
-use crate::host::{Host, backoff, sleep};
+use crate::host::{Host, sleep};
 use crate::run::{Event, Failure, Report, RunOptions, TableReport};
 use crate::spec::{StreamSpec, Target};
 use crate::status;
 
 /// The position that every commit compares and advances.
 const BATCH: &str = "batch";
-
-/// Consecutive failures of a table.
-struct Retry {
-    count: u32,
-    /// When to try again.
-    due: Duration,
-    last: Failure,
-}
-
-/// An error with a message that names its table.
-fn table_failure(table: &str, error: &Error) -> Failure {
-    let mut failure = Failure::from(error);
-    if !failure.message.starts_with(&format!("table {table}")) {
-        failure.message = format!("table {table}: {}", failure.message);
-    }
-    failure
-}
-
-/// An error with a message that names the table and, for a member, its source.
-fn mirror_failure(name: &str, error: &Error) -> Failure {
-    let MirrorName { table, source } = MirrorName::parse(name);
-    let mut failure = table_failure(table, error);
-    let is_named = |source: &str| {
-        failure.message.contains(source) || failure.message.contains(&printable(source))
-    };
-    if let Some(source) = source.filter(|source| !is_named(source)).map(printable) {
-        failure.message = format!("{} (source {source})", failure.message);
-    }
-    failure
-}
 
 pub struct Session {
     pub host: Host,
@@ -115,7 +85,7 @@ pub struct Session {
     /// The targets whose specs are known to have the choices of the pipeline file.
     with_choices: BTreeSet<String>,
     /// By table, or by member of a merged table.
-    retries: BTreeMap<String, Retry>,
+    retries: BTreeMap<String, TableRetry>,
     reports: BTreeMap<String, TableReport>,
     /// The number of source tables when the `match` patterns were last checked.
     matched_sources: Option<usize>,
@@ -302,7 +272,6 @@ impl Session {
             let batch = self.position(&table, BATCH).unwrap_or(0);
             let progress = self.checkpoint.table_mut(&table);
             let is_dropped = progress.id.is_some() && progress.id != id;
-            progress.has_parked &= !is_dropped;
             if is_dropped || batch < progress.batch {
                 progress.settings = None;
                 for source in self.saved.by_source.iter() {
@@ -311,7 +280,7 @@ impl Session {
                 rewound.push(table.clone());
             }
             (progress.id, progress.batch) = (id, batch);
-            self.review_halts(&table, is_dropped);
+            self.stops_mut().review(&table, is_dropped);
         }
         Box::pin(self.recheck_missing()).await?;
         Ok(rewound)
@@ -432,90 +401,13 @@ impl Session {
             .collect()
     }
 
-    /// Whether a table may be written now. A single run does not retry.
-    pub fn is_due(&self, table: &str) -> bool {
-        self.is_retry_due(table) && !self.recovery.is_missing(table) && !self.is_halted(table)
-    }
-
     /// Whether the lake lacks a table's Delta log.
     pub fn has_missing_files(&self, table: &str) -> bool {
         self.recovery.is_missing(table)
     }
 
-    fn is_retry_due(&self, table: &str) -> bool {
-        let retry = self.retries.get(table);
-        retry.is_none_or(|own| !self.options.once && own.due <= self.host.elapsed())
-    }
-
-    /// Whether a table has an error. A member's error is known only to the run that met it.
-    pub fn has_failed(&self, name: &str) -> bool {
-        let progress = self.checkpoint.tables.get(name);
-        self.retries.contains_key(name)
-            || self.is_halted(name)
-            || self.recovery.is_missing(name)
-            || progress.is_some_and(|own| own.error.is_some())
-    }
-
-    /// The members of a table that have an error.
-    pub fn failed_members(&self, table: &str) -> Vec<String> {
-        members_of(&self.retries, table)
-            .map(|(name, _)| name.clone())
-            .collect()
-    }
-
-    /// Records the failure of a table or member, and schedules its retry.
-    pub fn fail(&mut self, name: &str, error: &Error) {
-        let table = MirrorName::parse(name).table;
-        let failure = mirror_failure(name, error);
-        let earlier = self.retries.get(name);
-        let count = earlier.map_or(1, |own| own.count.saturating_add(1));
-        if earlier.is_none_or(|own| own.last != failure) {
-            self.notify(Event::Failed(&failure));
-        }
-        let (due, last) = (self.host.elapsed() + backoff(count), failure);
-        self.retries
-            .insert(name.to_owned(), Retry { count, due, last });
-        self.observations.changed.insert(name.to_owned());
-        self.show_failure(table);
-    }
-
-    /// Clears the failure of a table or member.
-    pub fn succeed(&mut self, name: &str) {
-        if !self.recovery.is_missing(name) && self.retries.remove(name).is_some() {
-            self.observations.changed.insert(name.to_owned());
-        }
-        self.show_failure(MirrorName::parse(name).table);
-    }
-
-    /// Makes a table's error that of a halt, or its own, or else that of its first failing member, of its settings or of a stale source.
-    fn show_failure(&mut self, table: &str) {
-        let members = members_of(&self.retries, table).map(|(_, own)| own);
-        let first = self.retries.get(table).into_iter().chain(members).next();
-        let error = first.map(|own| own.last.clone());
-        let progress = self.progress(table);
-        let halted = progress.halts.values().next();
-        progress.error = halted
-            .map(|halt| halt.failure.clone())
-            .or(error)
-            .or_else(|| progress.settings_error.clone())
-            .or_else(|| progress.stale_error.clone());
-    }
-
     pub fn notify(&self, event: Event<'_>) {
-        if let Event::Committed(results) = event {
-            self.options.activity.note_batch(results);
-        }
-        match (&self.options.observer, event) {
-            (Some(observer), _) => observer(event),
-            (None, Event::Failed(error)) => {
-                tracing::warn!(pipeline = self.spec.name(), %error, "pipeline error");
-            }
-            (None, Event::Notice(text) | Event::Warned(text)) => {
-                tracing::warn!(pipeline = self.spec.name(), "{text}");
-            }
-            (None, Event::Progress(text)) => tracing::info!(pipeline = self.spec.name(), "{text}"),
-            (None, Event::Committed(_)) => {}
-        }
+        self.options.notify(self.spec.name(), event);
     }
 
     pub fn report(&self) -> Result<Report> {
@@ -526,7 +418,7 @@ impl Session {
                 None => TableReport::unchanged(table, self.stored(table))?,
             };
             tables.push(TableReport {
-                error: progress.error.clone(),
+                error: progress.failure(self.spec.name()),
                 state: self
                     .checkpoint
                     .state_of(table)

@@ -98,7 +98,7 @@ impl Session {
             self.recovery.filter = Some(filter);
         }
         for table in self.recovery.missing.clone() {
-            self.show_failure(&table);
+            self.stops_mut().show_failure(&table);
         }
         Box::pin(self.write_backup()).await
     }
@@ -209,7 +209,7 @@ impl Session {
                          --keep-files` and `tidegate recover`"
                     )));
                 }
-                Err(error) => self.fail(&table, &error),
+                Err(error) => self.stops_mut().fail(&table, &error),
             }
         }
         let message =
@@ -274,12 +274,12 @@ impl Session {
     /// Checks the missing tables again, with backoff. They may have been restored or dropped.
     pub(super) async fn recheck_missing(&mut self) -> Result<()> {
         let mut due = self.recovery.missing.clone();
-        due.retain(|table| self.is_retry_due(table) && self.targets.contains_key(table));
+        due.retain(|table| self.stops().is_retry_due(table) && self.targets.contains_key(table));
         let tables = self.registered(due.iter());
         let missing = find_missing(&self.host, tables).await?;
         for table in due.iter().filter(|table| !missing.contains_key(*table)) {
             self.recovery.missing.remove(table);
-            self.succeed(table);
+            self.stops_mut().succeed(table);
         }
         self.fail_missing(missing);
         Ok(())
@@ -290,7 +290,7 @@ impl Session {
             let location = self.host.sink.tables().lake().shown(&location);
             let error = Error::new(Code::TableNotFound, format!("its Delta log is missing from {location}"))
                 .with_hint(format!("restore the directory, or run `tidegate table drop {table}` to copy the table again"));
-            self.fail(&table, &error);
+            self.stops_mut().fail(&table, &error);
             self.recovery.missing.insert(table);
         }
     }

@@ -7,7 +7,8 @@ use tidegate_change::spec::ResolvedSpec;
 use tidegate_change::spec::alter::alter;
 use tidegate_change::{Result, Warning, WarningCode};
 
-use super::{Session, table_failure};
+use super::Session;
+use super::stops::table_failure;
 use crate::checkpoint::StateKind;
 use crate::host::backoff;
 use crate::run::{Event, Failure};
@@ -140,6 +141,6 @@ impl Session {
         }
         self.progress(table).settings_error = failure;
         self.observations.changed.insert(table.to_owned());
-        self.show_failure(table);
+        self.stops_mut().show_failure(table);
     }
 }

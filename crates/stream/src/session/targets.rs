@@ -286,30 +286,37 @@ impl Session {
         keys
     }
 
-    /// Stops a table that has several sources, and a key that does not tell them apart. Once it has passed, they stay.
+    /// Stops a table that has several sources, and a key that does not tell them apart. Each new source is checked.
     async fn check_sources(&mut self, table: &str) -> Result<()> {
         let is_wanted = names_its_table(self.spec.format)
             && self
                 .target(table)
                 .is_some_and(|own| own.merge != Some(false));
         let progress = self.progress(table);
-        if !is_wanted || progress.has_checked_sources || progress.sources.len() < 2 {
+        let count = progress.sources.len();
+        if progress.has_checked_sources {
+            progress.checked_sources_count.get_or_insert(count);
+        }
+        if !is_wanted || count <= progress.checked_sources_count.unwrap_or(1) {
             return Ok(());
         }
-        let names = Vec::from_iter(progress.sources.iter().take(2).cloned()).join(" and ");
+        let sources = progress.sources.clone();
         let spec = self.host.sink.resolved(table).await?.spec;
         let mut metadata = spec.source.metadata_columns.values();
         if spec.mode != TableMode::Append && !metadata.any(|name| spec.keys.contains(name)) {
-            let message = format!(
-                "{names} share this table's key, so their rows overwrite each other if they have equal keys, and a truncate \
-                 removes the rows of both; to keep them apart, set `merge: true` and load the table again under a new name; \
-                 if their keys never collide, set `merge: false`"
-            );
-            self.stop_or_warn(table, Warning::new(WarningCode::SecondSource, message))
-                .await?;
+            let cause = "it shares this table's key with another source, so their rows overwrite each other if they have \
+                 equal keys, and a truncate removes the rows of both";
+            let remedy = "to keep them apart, set `merge: true` and load the table again under a new name; if their keys \
+                 never collide, set `merge: false`";
+            let warning = Warning::new(WarningCode::SecondSource, cause).with_remedy(remedy);
+            let warnings = Vec::from_iter(sources.iter().map(|name| warning.clone().at(name)));
+            self.stops().check(table, &warnings).await?;
+            self.warn(Some(table), warning).await?;
             self.reread(table).await?;
         }
-        self.progress(table).has_checked_sources = true;
+        let progress = self.progress(table);
+        progress.has_checked_sources = true;
+        progress.checked_sources_count = Some(count);
         Ok(())
     }
 }

@@ -7,9 +7,8 @@ use std::collections::BTreeSet;
 use tidegate_apply::{SourceFile, SourceInput};
 use tidegate_decode::FileFormat;
 
-use tidegate_change::{AcceptedCauses, Result, Warning, WarningCode, spelling};
+use tidegate_change::{Result, Warning, WarningCode, spelling};
 use tidegate_cluster::metadata::TableStatus;
-use tidegate_delta::Domain;
 
 use super::Session;
 use crate::checkpoint::TableProgress;
@@ -36,20 +35,16 @@ impl Session {
         self.store(checkpoint).await
     }
 
-    /// Fails with `TABLE_WOULD_DIFFER` if the warning stops the table. It stores nothing.
-    pub async fn check_stop(&self, table: &str, warning: &Warning) -> Result<()> {
-        let mut accepted = AcceptedCauses::default();
-        if self.stored(table).is_some() {
-            let (snapshot, _) = self.host.sink.latest(table).await?;
-            accepted = snapshot.domain(Domain::AcceptedCauses)?;
-        }
-        accepted.check(table, [warning])
-    }
-
-    /// As [`Self::check_stop`], and keeps the warning with the table if it continues.
+    /// Fails if the warning stops the table, and otherwise keeps it with the table.
     pub async fn stop_or_warn(&mut self, table: &str, warning: Warning) -> Result<()> {
-        self.check_stop(table, &warning).await?;
-        self.warn(Some(table), warning).await
+        if self
+            .stops()
+            .check(table, std::slice::from_ref(&warning))
+            .await?
+        {
+            self.warn(Some(table), warning).await?;
+        }
+        Ok(())
     }
 
     /// Stops a table whose transform would drop a tombstone that must delete one of its rows.
@@ -75,9 +70,12 @@ impl Session {
             if !self.host.sink.latest(table).await?.1.follows_changes() {
                 break;
             }
-            let message = "a transform cannot apply a tombstone, so its row would remain; remove the transform, or send \
-                deletes as rows that `apply_as_deletes` selects";
-            let warning = Warning::new(WarningCode::TombstoneSkipped, message).at(name);
+            let cause = "a transform cannot apply a tombstone, so its row would remain";
+            let remedy =
+                "remove the transform, or send deletes as rows that `apply_as_deletes` selects";
+            let warning = Warning::new(WarningCode::TombstoneSkipped, cause)
+                .with_remedy(remedy)
+                .at(name);
             return self.stop_or_warn(table, warning).await;
         }
         Ok(())

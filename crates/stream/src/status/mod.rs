@@ -88,6 +88,10 @@ impl<'a> Status<'a> {
         }
     }
 
+    pub fn name(&self) -> &str {
+        self.name
+    }
+
     /// Corrects the state for the run's own use. Others see a single run as stopped, and any run's earlier checkpoint
     /// as current.
     pub fn set_owner_view(&mut self, has_saved: bool) {
@@ -216,7 +220,7 @@ impl<'a> Status<'a> {
                 .checkpoint
                 .mirror_status()
                 .and_then(|mirror| mirror.verification(progress, now_ms)),
-            error: progress.error.clone().map(Into::into),
+            error: progress.failure(self.name).map(Into::into),
             error_since: self.history.failing_since_ms(Some(name)).map(timestamp),
             warnings: Vec::new(),
         }

@@ -98,8 +98,9 @@ impl KeyChanges {
             Warning::new(
                 WarningCode::DocumentMoved,
                 "a transaction inserted an _id that had a document and then deleted it, as when a document moves to \
-                 another shard, which loses the document; load a new table with source.shard_key",
+                 another shard, which loses the document",
             )
+            .with_remedy("load a new table with source.shard_key")
             .times(self.moved),
         ];
         all.into_iter().filter(|warning| warning.count > 0)

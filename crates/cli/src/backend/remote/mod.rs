@@ -6,8 +6,9 @@ mod submit;
 use async_trait::async_trait;
 use futures::future::BoxFuture;
 use serde_json::Value;
-use tidegate_change::{BatchResult, Code, Error, LastingWarning, Result, TableSpec, TableVersion};
+use tidegate_change::{BatchResult, Code, Error, Result, TableSpec, TableVersion};
 use tidegate_client::flight::{ExportRequest, Ticket};
+use tidegate_client::v1;
 use tidegate_client::v1::TableSource;
 use tidegate_client::{Client, Snapshot, json_from, version_from};
 use tidegate_query::{Rows, StreamedChanges};
@@ -55,8 +56,11 @@ impl Backend for Remote<'_> {
         self.client.release_table(table).await
     }
 
-    async fn acknowledge(&self, table: &str, codes: &[String]) -> Result<Vec<LastingWarning>> {
-        self.client.acknowledge_table_warnings(table, codes).await
+    async fn acknowledge(
+        &self,
+        request: &v1::AcknowledgeTableWarningsRequest,
+    ) -> Result<v1::AcknowledgeTableWarningsResponse> {
+        self.client.acknowledge_table(request).await
     }
 
     async fn sources(&self, table: &str) -> Result<Vec<TableSource>> {

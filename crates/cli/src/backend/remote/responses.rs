@@ -67,6 +67,8 @@ pub(super) fn description(table: v1::Table) -> Result<TableDescription> {
             .map(key_range)
             .collect::<Result<_>>()?,
         warnings: convert_warnings(table.warnings),
+        stops: table.stops.into_iter().map(Into::into).collect(),
+        stop_record: Default::default(),
         spec,
     })
 }

@@ -236,7 +236,7 @@ async fn status(context: &Context, name: &str) -> Result<v1::Pipeline> {
         let problems = reader
             .problems(&table.table, snapshot.map(Into::into))
             .await;
-        tidegate_pipeline::add_table_warnings(table, problems);
+        tidegate_pipeline::add_table_warnings(name, table, problems);
     }
     tidegate_pipeline::derived::add_local_views(
         &context.local,

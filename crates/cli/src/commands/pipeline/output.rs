@@ -3,6 +3,7 @@
 use std::io::Write;
 
 use serde::Serialize;
+use tidegate_change::StopRemedy;
 use tidegate_change::text::time::write_timestamp;
 use tidegate_change::usage::StorageUsage;
 use tidegate_change::view::{ViewState, ViewStatus};
@@ -129,6 +130,8 @@ struct TableLine {
     lag_seconds: Option<f64>,
     pending: u64,
     error: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    remedy: Option<StopRemedy>,
     #[serde(skip_serializing_if = "Option::is_none")]
     error_since: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -306,6 +309,7 @@ fn print_status(context: &Context, mut pipeline: v1::Pipeline, nodes: &NodeNames
         lag_events: table.lag_events,
         lag_seconds: table.lag_seconds,
         pending: table.pending_count,
+        remedy: (table.error.clone()).and_then(|error| Failure::from(error).remedy),
         error: table.error.map(error_text),
         error_since: table.error_since.as_ref().map(timestamp_ms).map(time_text),
         verified: table.verification.map(|own| VerificationLine {
@@ -343,6 +347,7 @@ fn print_status(context: &Context, mut pipeline: v1::Pipeline, nodes: &NodeNames
             .filter(|verified| verified.status != "equal" || table.last_equal.is_none());
         let text = verification.map(VerificationLine::text);
         verified.extend(text.map(|text| format!("table {}: {text}", table.table)));
+        table.remedy = None;
         let warnings = table.warnings.take().unwrap_or_default();
         warned.push((format!("table {}: ", table.table), warnings));
     }

@@ -11,7 +11,7 @@ from typing import Any, Generic, Literal, TypeVar, cast
 
 from ._client import Client, Spec, _spec_text
 from ._cluster import Cluster
-from ._errors import TidegateError
+from ._errors import TidegateError, from_message
 from ._job_results import (
     AlterResult,
     BatchProgress,
@@ -135,7 +135,7 @@ class Job(Generic[R]):
         if self.state == "cancelled":
             self.error = TidegateError("CANCELLED", f"job {self.id} was cancelled")
         elif job.HasField("error"):
-            self.error = TidegateError(job.error.code, job.error.message, job.error.hint, job.error.causes)
+            self.error = from_message(job.error)
         else:
             self.error = None
         return self

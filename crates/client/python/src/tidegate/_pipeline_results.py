@@ -4,7 +4,7 @@ from dataclasses import dataclass
 from datetime import datetime, timezone
 from typing import Any
 
-from ._errors import TidegateError
+from ._errors import TidegateError, from_message
 from ._job_results import optional
 from ._results import BatchWarning, StorageUsage, storage_from_message, warnings_from_message
 
@@ -119,7 +119,7 @@ def clean_from_message(response: Any) -> CleanResult:
 
 def error_of(message: Any) -> TidegateError | None:
     error = optional(message, "error")
-    return None if error is None else TidegateError(error.code, error.message, error.hint, error.causes)
+    return None if error is None else from_message(error)
 
 
 def _table(table: Any) -> PipelineTable:

@@ -6,7 +6,7 @@ from dataclasses import dataclass, field, fields
 from datetime import datetime, timezone
 from typing import Any, Literal
 
-from ._errors import TidegateError
+from ._errors import TidegateError, from_message
 
 
 @dataclass(frozen=True)
@@ -133,6 +133,7 @@ class TableInfo:
     key_ranges: list[KeyRangeInfo] = field(default_factory=list)
     view: ViewStatus | None = None
     storage: StorageUsage | None = None
+    stops: list[TidegateError] = field(default_factory=list)
 
 
 @dataclass(frozen=True)
@@ -216,7 +217,7 @@ def batch_from_message(batch: Any) -> Batch:
     if batch.HasField("result"):
         return Batch(table, batch_id, "succeeded", result_from_message(table, batch_id, batch.result), job_id=job_id)
     if batch.HasField("error"):
-        error = TidegateError(batch.error.code, batch.error.message, batch.error.hint, batch.error.causes)
+        error = from_message(batch.error)
         return Batch(table, batch_id, "failed", error=error, job_id=job_id)
     states = batch.DESCRIPTOR.fields_by_name["state"].enum_type.values_by_name
     if batch.state == states["BATCH_STATE_CANCELLED"].number:
@@ -239,6 +240,7 @@ def table_from_message(table: Any) -> TableInfo:
         key_ranges=[_key_range_from_message(key_range) for key_range in table.key_ranges],
         view=_view_from_message(table.view) if table.HasField("view") else None,
         storage=storage_from_message(table),
+        stops=[from_message(stop.error) for stop in table.stops],
     )
 
 

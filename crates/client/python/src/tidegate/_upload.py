@@ -147,7 +147,9 @@ def _finished(source: str, files: list[tuple[str, Path]], is_snapshot: bool) -> 
     unfinished = {name for name, _ in files if _is_unfinished(name)}
     if unfinished and is_snapshot:
         message = f"source {source}: {min(unfinished)} is still being written"
-        raise TidegateError("INVALID_RECORD", message, "wait until it is renamed, or remove it")
+        error = TidegateError("INVALID_RECORD", message, "wait until it is renamed, or remove it")
+        error.remedy = {"action": "retry", "accepted": None}
+        raise error
     return [file for file in files if file[0] not in unfinished]
 
 

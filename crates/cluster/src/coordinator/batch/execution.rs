@@ -21,7 +21,7 @@ use crate::coordinator::commit::attempt::{OpenTry, Progress};
 use crate::coordinator::log::answer::stored_answer;
 use crate::coordinator::log::draft::{CommitDraft, Draft};
 use crate::coordinator::log::resolved_spec;
-use crate::coordinator::notes::warnings;
+use crate::coordinator::notes::{stops, warnings};
 use crate::coordinator::passing::Clearance;
 use crate::coordinator::writers::writer::Writer;
 use crate::metadata::{
@@ -261,6 +261,9 @@ impl Coordinator {
         let warnings =
             warnings::of_batch(&snapshot, &manifest.warnings, &manifest.actions, time_ms)?;
         manifest.actions.extend(warnings);
+        manifest
+            .actions
+            .extend(stops::of_batch(&snapshot, request)?);
         let domains = request.view_counts.domain_actions(&snapshot)?;
         manifest.actions.extend(domains);
         let offsets = risen(open.table, &result.offsets);
@@ -382,8 +385,10 @@ impl Coordinator {
         let request = batch.request;
         let mut limits = self.cluster.options.limits.clone();
         limits.memory_bytes = batch.acquire_memory().await?;
+        let stops = stops::stop_record(&snapshot, self.cluster.known_state().protocol)?;
         Ok(Work {
             role: BatchRole::Ordinary,
+            accepted: stops.accepted_for(&request.owner()),
             input_order: request.input_order,
             ancestors: self.cluster.snapshots.ancestors(open.id, &snapshot),
             source_snapshot: request.snapshot.clone(),

@@ -2,6 +2,7 @@
 
 mod old_files;
 pub(super) mod sources;
+pub(super) mod stops;
 pub(super) mod warnings;
 
 use std::sync::Arc;
@@ -9,7 +10,7 @@ use std::sync::Arc;
 use super::commit::attempt::Committer;
 use super::{ClusterAccess, Reconciler};
 
-/// Edits a table's lasting warnings and its list of sources.
+/// Edits a table's lasting warnings, its stops and its list of sources.
 #[derive(Debug)]
 pub struct TableNotes {
     pub(super) cluster: Arc<ClusterAccess>,

@@ -2,10 +2,7 @@
 
 use futures::future::BoxFuture;
 use tidegate_change::view::Obstacles;
-use tidegate_change::{
-    AcceptedCauses, Error, LastingWarning, LastingWarnings, Result, TableSpec, TableVersion,
-    Warning,
-};
+use tidegate_change::{Error, LastingWarnings, Result, TableSpec, TableVersion, Warning};
 use tidegate_delta::actions::{Action, DomainMetadata};
 use tidegate_delta::{Domain, TableSnapshot};
 use tidegate_iceberg::{downgrade_warning, shared_location_warning};
@@ -97,28 +94,6 @@ impl TableNotes {
         })
     }
 
-    /// Removes and returns the warnings with one of the codes, or all if no code is given. A code that is given no
-    /// longer stops the table.
-    ///
-    /// # Errors
-    /// `TABLE_NOT_FOUND`, `QUARANTINED`, or a storage error.
-    pub fn acknowledge<'a>(
-        &'a self,
-        name: &'a str,
-        codes: &'a [String],
-    ) -> BoxFuture<'a, Result<Vec<LastingWarning>>> {
-        Box::pin(async move {
-            let remove = |snapshot: &TableSnapshot, stored: &mut LastingWarnings| {
-                let mut accepted: AcceptedCauses = snapshot.domain(Domain::AcceptedCauses)?;
-                let is_new = accepted.accept(codes);
-                let action = Action::Domain(DomainMetadata::of(Domain::AcceptedCauses, &accepted)?);
-                Ok((is_new.then_some(action), stored.acknowledge(codes)))
-            };
-            let edited = self.edit_notes(name, "ACKNOWLEDGE WARNINGS", remove);
-            Ok(edited.await?.1)
-        })
-    }
-
     /// Removes warnings whose cause has ended.
     ///
     /// # Errors
@@ -167,7 +142,7 @@ impl TableNotes {
     }
 
     /// `edit` may return another action for the same commit.
-    async fn edit_notes<T>(
+    pub(super) async fn edit_notes<T>(
         &self,
         name: &str,
         operation: &'static str,

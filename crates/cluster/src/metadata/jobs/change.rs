@@ -181,7 +181,13 @@ impl JobChange {
             } => {
                 require_owner(state, *job, owner)?;
                 unprepared(state, *job)?;
-                Arc::make_mut(&mut state.jobs).finish(*job, outcome.clone(), *now_ms);
+                let mut outcome = outcome.clone();
+                if let JobOutcome::Failed(failure) = &mut outcome
+                    && !Feature::STOP_RECORDS.is_in(state.protocol)
+                {
+                    failure.remedy = None;
+                }
+                Arc::make_mut(&mut state.jobs).finish(*job, outcome, *now_ms);
             }
         }
         Ok(Outcome::Done)

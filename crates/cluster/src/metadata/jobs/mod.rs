@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
-use tidegate_change::{BatchId, Code, Digest, Error, TableVersion};
+use tidegate_change::{BatchId, Code, Digest, Error, StopRemedy, TableVersion};
 
 pub use change::JobChange;
 pub use order::{Arrival, JobOrder, Passable, Passage, WriterPlace};
@@ -184,6 +184,9 @@ pub struct JobFailure {
     pub message: String,
     /// The hint; may be empty.
     pub hint: String,
+    /// The step that the hint names. It is stored from protocol 13 on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub remedy: Option<Box<StopRemedy>>,
     /// Underlying errors, outermost first.
     pub causes: Vec<String>,
     /// What it has done nevertheless, as in [`JobOutcome::Succeeded`].
@@ -200,6 +203,7 @@ impl JobFailure {
             code: error.code().as_str().to_owned(),
             message: error.to_string().chars().take(MESSAGE_CHARS_MAX).collect(),
             hint: error.hint().unwrap_or_default().to_owned(),
+            remedy: error.remedy().cloned().map(Box::new),
             causes: tidegate_rpc::status::causes_of(error),
             result: None,
         }
@@ -209,6 +213,7 @@ impl JobFailure {
     #[must_use]
     pub fn to_error(&self) -> Error {
         tidegate_rpc::status::error_from(&self.code, &self.message, &self.hint, self.causes.clone())
+            .with_remedy(self.remedy.as_deref().cloned())
     }
 }
 

@@ -8,9 +8,10 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use crate::embedded::stops::TableProblems;
 use futures::future::BoxFuture;
 use tidegate_change::clock::{Clock, Random};
-use tidegate_change::{Code, Error, LastingWarnings, Result, TableSpec, TableVersion};
+use tidegate_change::{Code, Error, Result, TableSpec, TableVersion};
 use tidegate_cluster::Stores;
 use tidegate_cluster::coordinator::ClusterAccess;
 use tidegate_cluster::metadata::replicated::Member;
@@ -538,13 +539,13 @@ impl Reader {
         &'a self,
         table: &'a str,
         latest: Result<Arc<TableSnapshot>>,
-    ) -> BoxFuture<'a, Result<(LastingWarnings, Option<String>)>> {
+    ) -> BoxFuture<'a, Result<TableProblems>> {
         Box::pin(async move {
             let snapshot = latest?;
-            let warnings: LastingWarnings = snapshot.domain(LastingWarnings::DOMAIN)?;
+            let mut problems = TableProblems::of(&snapshot)?;
             if !is_ever_published(&snapshot) || !Status::has_ever_failed(&self.root(table)?).await?
             {
-                return Ok((warnings, None));
+                return Ok(problems);
             }
             let description = self.describe(table).await?;
             let of_iceberg = description.iceberg.and_then(|status| status.error);
@@ -552,7 +553,8 @@ impl Reader {
                 .catalogs
                 .into_iter()
                 .find_map(|status| status.error);
-            Ok((warnings, of_iceberg.or(of_entries)))
+            problems.publication_error = of_iceberg.or(of_entries);
+            Ok(problems)
         })
     }
 }

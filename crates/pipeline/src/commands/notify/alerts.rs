@@ -6,10 +6,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use tidegate_change::StopRemedy;
 use tidegate_change::WarningCode;
 use tidegate_change::view::{ViewState, ViewStatus};
 use tidegate_rpc::v1;
-use tidegate_stream::checkpoint::TableHalt;
 use tidegate_stream::spec::NotifySpec;
 
 /// In the order of a message's lines.
@@ -66,14 +66,20 @@ impl Alert {
         }
     }
 
-    /// Adds the command that continues a halted table. The rest of a hint may quote a row.
-    fn with_command(mut self, hint: &str) -> Self {
-        if let Some(command) = TableHalt::command_in(hint) {
-            self.summary = format!(
-                "{}, and stays stopped until you run `{command}`",
-                self.summary
-            );
-        }
+    /// Adds the command that continues a stopped table. A hint may quote a row, so only the remedy is used.
+    fn with_command(mut self, remedy: Option<StopRemedy>) -> Self {
+        let step = match &remedy {
+            Some(
+                StopRemedy::Recopy { .. } | StopRemedy::Seek { .. } | StopRemedy::NewEpoch { .. },
+            ) => "run",
+            Some(StopRemedy::Acknowledge { .. }) => "fix the cause, or accept it with",
+            Some(StopRemedy::Retry { .. } | StopRemedy::RunSql { .. }) | None => return self,
+        };
+        let command = remedy.map(|remedy| remedy.command()).unwrap_or_default();
+        self.summary = format!(
+            "{}, and stays stopped until you {step} `{command}`",
+            self.summary
+        );
         self
     }
 
@@ -210,12 +216,10 @@ fn of_status(status: &v1::Pipeline, spec: &NotifySpec) -> Vec<Alert> {
     }
     for table in status.tables.iter().filter(|table| !has_left(table)) {
         let name = Some(table.table.as_str());
-        alerts.extend(
-            table
-                .error
-                .iter()
-                .map(|error| Alert::failure(name, &error.code).with_command(&error.hint)),
-        );
+        alerts.extend(table.error.iter().map(|error| {
+            let remedy = error.remedy.as_deref().and_then(StopRemedy::from_json);
+            Alert::failure(name, &error.code).with_command(remedy)
+        }));
         match &table.verification {
             Some(latest) if latest.status == "different" => {
                 let summary = format!(
@@ -489,15 +493,26 @@ mod tests {
     }
 
     #[test]
-    fn only_the_alert_of_a_halt_has_a_command() {
-        let summary = |hint| Alert::failure(Some("t"), "CODE").with_command(hint).summary;
+    fn an_alert_has_the_command_of_its_remedy_but_never_a_script() {
+        let summary = |remedy| {
+            Alert::failure(Some("t"), "CODE")
+                .with_command(remedy)
+                .summary
+        };
+        let recopy = StopRemedy::Recopy {
+            pipeline: "p".to_owned(),
+            table: Some("t".to_owned()),
+            source: None,
+        };
         assert_eq!(
-            summary(
-                "to continue with the source's rows, run `tidegate pipeline recopy p --table t`; or `secret`"
-            ),
+            summary(Some(recopy)),
             "failed with CODE, and stays stopped until you run `tidegate pipeline recopy p --table t`"
         );
-        assert_eq!(summary("correct `secret`"), "failed with CODE");
+        let sql = "secret".to_owned();
+        assert_eq!(
+            summary(Some(StopRemedy::RunSql { sql })),
+            "failed with CODE"
+        );
     }
 
     #[test]

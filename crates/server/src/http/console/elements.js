@@ -11,7 +11,7 @@ const TONES = {
   ],
   warning: [
     "paused", "stopped", "starting", "lagging", "warned", "draining", "dropping",
-    "unknown", "degraded", "exists", "not followed", "waiting", "incomplete", "skip",
+    "unknown", "degraded", "exists", "not followed", "waiting", "accepted", "incomplete", "skip",
   ],
   accent: ["leader", "generated", "key", "update_postimage", "queued", "copying", "comparing", "behind"],
 };

@@ -7,7 +7,7 @@ import { action, taskButton } from "./tasks.js";
 
 const words = (text) => text.split(/\s+/);
 
-const ORDER = words(`quarantined unreadable failing blocked different stopped paused starting waiting lagging warned unknown
+const ORDER = words(`quarantined unreadable failing blocked different stopped paused starting waiting accepted lagging warned unknown
   dropping stale`);
 /** Warnings that personal data is exposed, or that rows are missing or wrong. */
 const HARMFUL = words(`ERASURE_INCOMPLETE HIDDEN_VALUES_STORED NEW_CLEAR_COLUMN REVEALING_ROW_ID
@@ -73,26 +73,23 @@ function subject({ state, code, tables, pipeline }, session) {
 export const RECOPY_EFFECT =
   "Current rows that only the lake has are removed, or closed in a history table. First copy those that you need to another table.";
 
-/** The button that runs the command which the hint of a stopped table or mirror names. */
-function continueButton({ message, hint, accepts, pipeline, tables }, session) {
-  const table = tables.length === 1 && tables[0].name;
-  if (accepts && table && session.can_operate) {
-    const effect = `From now on, ${accepts} is only a warning for this table, and its rows can differ from their source.`;
+/** The button that takes the remedy of a stopped table or mirror. */
+function continueButton({ message, hint, remedy, pipeline }, session) {
+  const { table, code, source } = remedy ?? {};
+  if (remedy?.action === "acknowledge" && session.can_operate) {
+    const effect = "Its rows can then differ from their source. This accepts only what the message names.";
     const done = pipeline ? `${table} continues with its next attempt.` : `Submit the batch for ${table} again.`;
-    const question = `Continue ${table} despite this?\n\n${message}\n\n${effect}`;
-    return action("Accept and continue", "table/acknowledge", { table }, { codes: [accepts] }, { question, done });
+    const question = `Continue ${table} despite this?\n\n${message}\n\n${effect}\n\nHint: ${hint}`;
+    return action("Accept and continue", "table/acknowledge", { table }, { codes: [code] }, { question, done });
   }
 
-  const offers = (options) => session.is_admin && hint?.includes(`\`tidegate pipeline recopy ${pipeline}${options}\``);
-  const recopy = (label, body, subject) => {
-    const question = `Replace the rows of ${subject} with those of the database that its URL now names? ${RECOPY_EFFECT}\n\nHint: ${hint}`;
-    return action(label, "pipeline/recopy", { pipeline }, body, { question });
-  };
-  if (table && offers(` --table ${table}`)) return recopy("Copy again", { table }, table);
-  return offers("") && recopy("Copy all again", {}, `every table of ${pipeline}`);
+  if (remedy?.action !== "recopy" || source || !session.is_admin) return null;
+  const [label, body, subject] = table ? ["Copy again", { table }, table] : ["Copy all again", {}, `every table of ${pipeline}`];
+  const question = `Replace the rows of ${subject} with those of the database that its URL now names? ${RECOPY_EFFECT}\n\nHint: ${hint}`;
+  return action(label, "pipeline/recopy", { pipeline }, body, { question });
 }
 
-function remedy(problem, session) {
+function remedyButton(problem, session) {
   const { state, code, pipeline, tables } = problem;
   if (state === "paused") return pauseButton(pipeline, true, session);
   if (state === "failing") return continueButton(problem, session);
@@ -142,7 +139,7 @@ export function problemList(groups, { session, now }) {
     return html(
       "div",
       { key: problem.key, class: `problem ${harm(problem) < 0 ? "muted" : toneOf(problem.state)}` },
-      html("div", { class: "subject" }, subject(problem, session), since, remedy(problem, session)),
+      html("div", { class: "subject" }, subject(problem, session), since, remedyButton(problem, session)),
       causes(problem),
       hint && html("p", { class: "muted" }, `Hint: ${hint}`),
     );

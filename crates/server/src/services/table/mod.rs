@@ -6,9 +6,11 @@ mod sources;
 use std::sync::Arc;
 
 use futures::StreamExt;
+use tidegate_change::stop::AcceptanceTerm;
 use tidegate_change::{Error, Result, TableSpec, TableVersion};
 use tidegate_cluster::grpc_methods;
 use tidegate_cluster::metadata::TableStatus;
+use tidegate_engine::StopNotes;
 use tidegate_engine::access::{Caller, Permission};
 use tidegate_engine::reader::tickets;
 use tidegate_engine::{HistoryLine, TableDescription, TableEngine};
@@ -143,13 +145,16 @@ impl TableApi {
         request: Request<v1::AcknowledgeTableWarningsRequest>,
     ) -> Result<Response<v1::AcknowledgeTableWarningsResponse>, Status> {
         let asked = request.get_ref().clone();
-        let warnings = self
+        let done = self
             .change(request.metadata(), |embedded| async move {
-                embedded.acknowledge(&asked.table, &asked.codes).await
+                let term = AcceptanceTerm::of_option(asked.always);
+                let notes = StopNotes::new(&embedded, &asked.table);
+                notes.acknowledge(&asked.codes, term).await
             })
             .await?;
         Ok(Response::new(v1::AcknowledgeTableWarningsResponse {
-            warnings: convert_warnings(warnings),
+            warnings: convert_warnings(done.warnings),
+            accepted_codes: done.accepted_codes,
         }))
     }
 
@@ -191,6 +196,8 @@ impl TableApi {
             let workers = self.serving.embedded.options.workers.range_workers(table);
             let mut described = reader.describe_for(table, &workers, &caller).await?;
             described.lineage = self.serving.embedded.upstream(table, &caller).await?;
+            let notes = StopNotes::new(&self.serving.embedded, table);
+            described.add_pipeline_stops(notes.of_pipelines(&described.id)?);
             described.view = self.serving.embedded.view_survey().status(table).await?;
             self.serving
                 .embedded
@@ -459,5 +466,6 @@ fn table_message(table: TableDescription) -> Result<v1::Table> {
             owner_endpoint: range.owner_endpoint,
         })),
         warnings: convert_warnings(table.warnings),
+        stops: table.stops.into_iter().map(Into::into).collect(),
     })
 }

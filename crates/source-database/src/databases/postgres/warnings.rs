@@ -69,7 +69,7 @@ pub(super) async fn end_partition_warnings(
         {
             Ok(()) => {}
             Err(error) if error.code().is_interruption() => return Err(error),
-            Err(error) => session.fail(&name, &error),
+            Err(error) => session.stops_mut().fail(&name, &error),
         }
     }
     Ok(())
@@ -92,7 +92,7 @@ pub(crate) async fn watch_key_grants(
                     .raised
                     .contains(WarningCode::KeyIndexUnusable, None)
             && session.stored(table).is_some()
-            && session.is_due(table)
+            && session.stops().is_due(table)
             && session.target(table).is_some_and(is_described)
         {
             changed.push((table.clone(), grant.as_deref()));
@@ -104,7 +104,7 @@ pub(crate) async fn watch_key_grants(
             Err(error) if error.code().is_interruption() => {
                 return Err(error);
             }
-            Err(error) => session.fail(&table, &error),
+            Err(error) => session.stops_mut().fail(&table, &error),
         }
     }
     Ok(())

@@ -95,11 +95,12 @@ impl MirrorSession {
             self.progress(table).database_mut().merged = merges.then_some(version);
             self.merged.remove(table);
             for name in self
+                .stops()
                 .failed_members(table)
                 .into_iter()
                 .chain([table.to_owned()])
             {
-                self.succeed(&name);
+                self.stops_mut().succeed(&name);
             }
         }
         merges
@@ -188,11 +189,11 @@ impl MirrorSession {
         table: &str,
         layouts: BTreeMap<String, Layout>,
     ) -> Merged {
-        let mut gone = self.failed_members(table);
+        let mut gone = self.stops().failed_members(table);
         let is_wanted = |own: &String| self.wanted_mirrors(table.to_owned()).contains(own);
         gone.retain(|own| !layouts.contains_key(own) && !is_wanted(own));
         for name in gone {
-            self.succeed(&name);
+            self.stops_mut().succeed(&name);
         }
         let names = Vec::from_iter(layouts.keys().cloned());
         self.unite(table, layouts).await.unwrap_or_else(|error| {

@@ -38,7 +38,7 @@ impl MirrorSession {
             let progress = self.checkpoint.tables.get(table);
             let kept_rows =
                 progress.and_then(|progress| progress.database().kept_rows.get(&member));
-            if ignores_truncates || self.is_halted(&member) || kept_rows == Some(&true) {
+            if ignores_truncates || self.stops().is_halted(&member) || kept_rows == Some(&true) {
                 let message = format!(
                     "its source was renamed from {former}, and may lack some of the rows that the table keeps under that name"
                 );

@@ -185,7 +185,7 @@ impl MirrorSession {
             let is_copying = is_copying.or_else(|| Some(database.mysql.get(name)?.is_copying()));
             let is_uncopied =
                 database.postgres.is_uncopied(name) || database.mysql.is_uncopied(name);
-            is_copying.unwrap_or(is_uncopied) && !self.has_failed(name)
+            is_copying.unwrap_or(is_uncopied) && !self.stops().has_failed(name)
         };
         let sources = self
             .checkpoint

@@ -27,7 +27,8 @@ impl MirrorSession {
             self.generated.insert(source.clone(), columns);
             for target in self.spec.targets(&source) {
                 let mut outcome = Box::pin(self.exclude_generated(&target, &source)).await;
-                if !self.checkpoint.tables.contains_key(&target.name) || !self.is_due(&target.name)
+                if !self.checkpoint.tables.contains_key(&target.name)
+                    || !self.stops().is_due(&target.name)
                 {
                     continue;
                 }
@@ -36,7 +37,7 @@ impl MirrorSession {
                 }
                 match outcome {
                     Err(error) if !error.code().is_interruption() => {
-                        self.fail(&target.name, &error);
+                        self.stops_mut().fail(&target.name, &error);
                     }
                     outcome => outcome?,
                 }

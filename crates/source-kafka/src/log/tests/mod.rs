@@ -155,6 +155,8 @@ async fn added_partitions_stop_tables_that_are_sequenced_by_offset() {
     rig.accept("a", "OFFSET_ORDER").await;
     rig.expect(&[]).await;
     assert_eq!(rig.ids("a").await, BTreeSet::from([1, id]));
+    rig.log.append(&partition("x", 2), "a");
+    rig.expect(STOPPED).await;
 }
 
 /// Tables `a` and `b` before a hole, where only the topic of `a` has stopped retaining deletes. Also returns the next key of `a`.
@@ -181,6 +183,28 @@ async fn a_hole_beyond_the_retention_of_deletes_stops_its_table_until_a_seek() {
     assert_eq!(rig.ids("a").await, BTreeSet::from([1, id]));
     assert_eq!(rig.warnings("a").await, ["COMPACTED_DELETES"]);
     assert!(rig.warnings("b").await.is_empty());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_table_with_a_hole_is_loaded_again_after_a_drop() {
+    let (rig, id) = compacted().await;
+    rig.expect(STOPPED).await;
+    Box::pin(rig.tables().drop_table("a", false)).await.unwrap();
+    rig.expect(&[]).await;
+    assert_eq!(rig.ids("a").await, BTreeSet::from([1, id]));
+    assert!(rig.warnings("a").await.is_empty());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_accepted_hole_does_not_cover_the_next_one() {
+    let ((rig, id), place) = (compacted().await, partition("x", 0));
+    rig.expect(STOPPED).await;
+    rig.accept("a", "COMPACTED_DELETES").await;
+    rig.expect(&[]).await;
+    assert_eq!(rig.ids("a").await, BTreeSet::from([1, id]));
+    rig.log.change(&place, |segment| segment.end += 1);
+    rig.log.append(&place, "a");
+    rig.expect(STOPPED).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

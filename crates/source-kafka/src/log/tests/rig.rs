@@ -10,9 +10,10 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use tidegate_change::spec::SourceFormat;
+use tidegate_change::stop::AcceptanceTerm;
 use tidegate_change::{Code, Result, TableVersion};
 use tidegate_cluster::metadata::PipelineChange;
-use tidegate_engine::{OpenOptions, TableEngine};
+use tidegate_engine::{OpenOptions, StopNotes, TableEngine};
 use tidegate_query::ReadOptions;
 use tidegate_rpc::v1;
 use tidegate_stream::checkpoint::Checkpoint;
@@ -163,7 +164,8 @@ impl Rig {
     }
 
     pub(super) async fn accept(&self, table: &str, code: &str) {
-        Box::pin(self.tables().acknowledge(table, &[code.to_owned()]))
+        StopNotes::new(self.tables(), table)
+            .acknowledge(&[code.to_owned()], AcceptanceTerm::Pending)
             .await
             .unwrap();
     }

@@ -108,7 +108,7 @@ impl Session {
         }
         if let Some(progress) = self.checkpoint.tables.get_mut(table) {
             progress.stale_error = failure;
-            self.show_failure(table);
+            self.stops_mut().show_failure(table);
         }
     }
 
@@ -242,15 +242,10 @@ impl Session {
         if !progress.sources.contains(source) {
             return None;
         }
-        let retry = self
-            .retries
-            .get(&member_name(table, source))
-            .or_else(|| self.retries.get(table));
         // An error of an earlier run does not say which of several sources it belongs to.
         let is_attributable = progress.sources.len() == 1 && progress.stale_error.is_none();
-        self.halt_of(&member_name(table, source))
-            .map(|halt| &halt.failure)
-            .or_else(|| retry.map(|retry| &retry.last))
+        self.stops()
+            .failure_of(table, source)
             .or(progress.settings_error.as_ref())
             .or_else(|| progress.error.as_ref().filter(|_| is_attributable))
     }

@@ -23,8 +23,6 @@ _PASSING_CODES = {
     "PERMISSION_DENIED",
     "START_AFTER_LATEST",
 }
-# These share their codes with errors that last: an unfinished file of a snapshot, and another writer during a load.
-_PASSING_MESSAGES = ("is still being written", "is running with different content", "was emptied or restored during")
 
 
 class PermanentError(TidegateError, AirflowFailException):  # type: ignore[misc]
@@ -37,6 +35,10 @@ def no_futile_retries() -> Iterator[None]:
     try:
         yield
     except TidegateError as error:
-        if error.retryable or error.code in _PASSING_CODES or any(part in error.message for part in _PASSING_MESSAGES):
+        # Some errors share their code with errors that last, such as an unfinished file of a snapshot.
+        asks_for_retry = error.remedy is not None and error.remedy["action"] == "retry"
+        if error.retryable or error.code in _PASSING_CODES or asks_for_retry:
             raise
-        raise PermanentError(error.code, error.message, error.hint, error.causes) from None
+        permanent = PermanentError(error.code, error.message, error.hint, error.causes)
+        permanent.remedy = error.remedy
+        raise permanent from None
