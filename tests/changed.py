@@ -37,7 +37,7 @@ DEPENDENT_FEATURES = {
     ],
     "mysql": ["cli", "docs", "operations", "privacy"],
     "open_tables": ["cli", "docs", "postgres", "privacy", "storage"],
-    "postgres": ["cli", "dbt_adapter", "docs", "operations", "privacy"],
+    "postgres": ["cli", "dbt_adapter", "docs", "operations", "pipelines", "privacy"],
     "privacy": ["postgres"],
     "released": ["sql", "storage"],
 }
