@@ -13,8 +13,6 @@ use tidegate_change::{BatchResult, Code, Error, Result, TableSpec, TableVersion}
 use tidegate_client::SubmitOptions;
 use tidegate_client::flight::{ExportRequest, Ticket};
 use tidegate_client::v1;
-use tidegate_client::v1::BatchState;
-use tidegate_client::v1::TableSource;
 use tidegate_query::{LoggedBatch, Rows, StreamedChanges};
 use tidegate_server::access::Caller;
 use tidegate_server::{
@@ -22,6 +20,8 @@ use tidegate_server::{
     Restored, SourceArgument, StorageMeter, TableCheck, TableDescription, TableListing,
     VacuumReport, VerifyOptions, open_ticket,
 };
+use v1::BatchState;
+use v1::TableSource;
 
 use super::{ApplyRequest, Backend, BatchLine, BatchStatus};
 use crate::context::Context;
@@ -223,12 +223,7 @@ impl Backend for Local<'_> {
         self.context.writer().await?.vacuum(table, dry_run).await
     }
 
-    async fn erase(
-        &self,
-        table: &str,
-        erasure: &tidegate_client::v1::ErasureJob,
-        dry_run: bool,
-    ) -> Result<Value> {
+    async fn erase(&self, table: &str, erasure: &v1::ErasureJob, dry_run: bool) -> Result<Value> {
         edition::erase(self.context, table, erasure, dry_run).await
     }
 

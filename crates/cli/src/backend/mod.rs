@@ -10,12 +10,12 @@ use serde_json::Value;
 use tidegate_change::{BatchResult, Result, TableSpec, TableVersion};
 use tidegate_client::flight::{ExportRequest, Ticket};
 use tidegate_client::v1;
-use tidegate_client::v1::TableSource;
 use tidegate_query::{Rows, StreamedChanges};
 use tidegate_server::{
     HistoryLine, Optimized, RecoveredTable, Restored, TableCheck, TableDescription, TableListing,
     VacuumReport,
 };
+use v1::TableSource;
 
 pub(crate) use batches::{ApplyRequest, BatchLine, BatchStatus};
 pub(crate) use local::Local;
@@ -96,12 +96,7 @@ pub(crate) trait Backend: Send + Sync {
     async fn vacuum(&self, table: &str, dry_run: bool) -> Result<VacuumReport>;
 
     /// Erases keys and returns the receipt, or in a dry run the cost.
-    async fn erase(
-        &self,
-        table: &str,
-        erasure: &tidegate_client::v1::ErasureJob,
-        dry_run: bool,
-    ) -> Result<Value>;
+    async fn erase(&self, table: &str, erasure: &v1::ErasureJob, dry_run: bool) -> Result<Value>;
 
     /// Searches a table's files for its erased keys.
     async fn verify_erasures(&self, table: &str) -> Result<tidegate_server::ErasureSearch>;

@@ -9,13 +9,13 @@ use serde_json::Value;
 use tidegate_change::{BatchResult, Code, Error, Result, TableSpec, TableVersion};
 use tidegate_client::flight::{ExportRequest, Ticket};
 use tidegate_client::v1;
-use tidegate_client::v1::TableSource;
 use tidegate_client::{Client, Snapshot, json_from, version_from};
 use tidegate_query::{Rows, StreamedChanges};
 use tidegate_server::{
     HistoryLine, Optimized, RecoveredTable, Restored, TableCheck, TableDescription, TableListing,
     VacuumReport,
 };
+use v1::TableSource;
 
 use super::local::absolute_if_directory;
 use super::{ApplyRequest, Backend, BatchLine, BatchStatus};
@@ -221,12 +221,7 @@ impl Backend for Remote<'_> {
         responses::report_of(self.client.vacuum(table, dry_run).await?, table.to_owned())
     }
 
-    async fn erase(
-        &self,
-        table: &str,
-        erasure: &tidegate_client::v1::ErasureJob,
-        dry_run: bool,
-    ) -> Result<Value> {
+    async fn erase(&self, table: &str, erasure: &v1::ErasureJob, dry_run: bool) -> Result<Value> {
         if dry_run {
             return json_from(
                 "report",
@@ -244,9 +239,7 @@ impl Backend for Remote<'_> {
             job => job?,
         };
         match job.result {
-            Some(tidegate_client::v1::job::Result::Erase(done)) => {
-                json_from("report", &done.report)
-            }
+            Some(v1::job::Result::Erase(done)) => json_from("report", &done.report),
             _ => Err(Error::internal("an erasure has no receipt")),
         }
     }

@@ -154,9 +154,12 @@ impl Rig {
     }
 
     pub(super) async fn warnings(&self, table: &str) -> Vec<String> {
-        let acknowledged = Box::pin(self.tables().acknowledge(table, &[]))
+        let notes = StopNotes::new(self.tables(), table);
+        let acknowledged = notes
+            .acknowledge(&[], AcceptanceTerm::Pending)
             .await
-            .unwrap();
+            .unwrap()
+            .warnings;
         acknowledged
             .into_iter()
             .map(|kept| kept.warning.code)
