@@ -50,15 +50,17 @@ def run_suggested(cli, result, code):
 
 def stopped(cli, events, code):
     """The error of a batch that stops the table for this cause, and leaves it as it is."""
-    before = cli.json("table", "describe", "t")["version"]
+    before = cli.json("table", "describe", "t")
     error = cli.fails("apply", "t", cli.write("stopped.jsonl", events) if isinstance(events, list) else events)
     assert f"`tidegate table acknowledge t --code {code}`" in error
-    assert cli.json("table", "describe", "t")["version"] == before
+    after = cli.json("table", "describe", "t")
+    assert all(after[field] == before[field] for field in ["rows", "files", "bytes", "watermark", "spec"])
+    assert after["stops"][-1]["remedy"]["code"] == code
     return error
 
 
-def accept(cli, code):
-    cli.run("table", "acknowledge", "t", "--code", code)
+def accept(cli, code, *options):
+    cli.run("table", "acknowledge", "t", "--code", code, *options)
 
 
 def check_table(cli):
@@ -109,7 +111,7 @@ def test_the_warning_of_an_accepted_split_has_the_command_that_merges_the_column
     cli.create(DEBEZIUM | options)
     default = dict(city=dict(default="nowhere"), town=dict(default="nowhere"))
     cli.apply("t", [change(n, fields=default, id=n, city=f"c{n}") for n in (1, 2, 3)])
-    accept(cli, "COLUMN_SPLIT")
+    accept(cli, "COLUMN_SPLIT", "--always")
     result = cli.apply("t", [change(10, "u", default, id=2, town="new"), change(11, "u", default, id=3, town=None)])
     assert warnings(result) == ["COLUMN_SPLIT", "NEW_COLUMN"]
     run_suggested(cli, result, "COLUMN_SPLIT")
@@ -241,7 +243,7 @@ def test_schema_change_records_are_followed_in_any_batching(cli, batches):
 
 def test_a_late_record_merges_a_rename_and_leaves_a_drop_to_the_operator(cli):
     cli.create(DEBEZIUM)
-    accept(cli, "COLUMN_SPLIT")
+    accept(cli, "COLUMN_SPLIT", "--always")
     for event in (RENAMING[0], RENAMING[2], RENAMING[1]):
         result = cli.apply("t", [event])
     assert cli.rows("t") == [dict(id=1, c="x", b="gone"), dict(id=2, c="y", b=None)]
@@ -311,7 +313,7 @@ def test_a_redelivered_record_is_appended_once_across_a_drop_a_merge_and_a_defau
     rows = [dict(id=1, a="x", gone="p"), dict(id=2, b="y", gone="q", later="set")]
     events = rows if is_flat else [change(pos, **row) for pos, row in enumerate(rows, 1)]
     cli.create(dict(name="t", mode="append") | ({} if is_flat else dict(source=DEBEZIUM["source"])))
-    accept(cli, "COLUMN_SPLIT")
+    accept(cli, "COLUMN_SPLIT", "--always")
     path = cli.write("events.jsonl", events)
     cli.apply("t", path)
     for number, arguments in enumerate(["--drop-column gone", "--rename-column a b", "--set-default later none"]):
@@ -329,7 +331,7 @@ def test_identical_rows_at_one_position_warn_in_an_append_table(cli):
 
 def test_a_merge_that_leaves_equal_versions_warns(cli):
     cli.create(DEBEZIUM | dict(stored_as_scd_type=2))
-    accept(cli, "COLUMN_SPLIT")
+    accept(cli, "COLUMN_SPLIT", "--always")
     cli.apply("t", [change(1, id=1, a="x"), change(2, "u", id=1, b="x")])
     alter(cli, "--rename-column", "a", "b")
     assert "COLUMN_CHANGED" in [own["code"] for own in cli.json("table", "describe", "t")["warnings"]]

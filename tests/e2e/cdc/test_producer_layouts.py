@@ -27,7 +27,7 @@ def test_a_parallel_load_belongs_to_the_table_above_its_partitions(cli, director
 @pytest.mark.parametrize("segment", ["{}/", "SEGMENT{}_"])
 def test_only_a_repeated_segment_is_a_second_full_load(cli, segment):
     create(cli, "dms", dict(table="shop.t", commit_time_column="at"))
-    cli.run("table", "acknowledge", "t", "--code", "SECOND_SNAPSHOT")
+    cli.run("table", "acknowledge", "t", "--code", "SECOND_SNAPSHOT", "--always")
     for hour, (name, codes) in enumerate([("a", []), ("b", []), ("a", ["SECOND_SNAPSHOT"])]):
         cli.write(f"{hour}/shop/t/{segment.format(name)}LOAD00000001.csv", f"2026-05-01 0{hour}:00:00,{hour},a\n")
         assert warnings(cli.apply("t", str(hour))) == codes
@@ -35,7 +35,7 @@ def test_only_a_repeated_segment_is_a_second_full_load(cli, segment):
 
 def test_a_full_load_without_times_is_a_second_one_if_its_rows_differ(cli):
     create(cli, "dms")
-    cli.run("table", "acknowledge", "t", "--code", "SECOND_SNAPSHOT")
+    cli.run("table", "acknowledge", "t", "--code", "SECOND_SNAPSHOT", "--always")
     for rows, is_second in [("1,a\n2,b\n", False), ("1,a\n2,b\n", False), ("1,a\n", True)]:
         result = cli.apply("t", cli.write("LOAD00000001.csv", rows), "--force")
         assert ("SECOND_SNAPSHOT" in warnings(result)) == is_second
@@ -202,7 +202,7 @@ def test_a_bootstrap_without_its_start_ranks_below_changes_and_a_second_one_is_r
     create(cli, "maxwell")
     cli.apply("t", [maxwell("delete", 110, dict(id=1)), maxwell("bootstrap-insert", 130, dict(id=1, v="z"))])
     assert values(cli) == {}
-    cli.run("table", "acknowledge", "t", "--code", "SECOND_SNAPSHOT")
+    cli.run("table", "acknowledge", "t", "--code", "SECOND_SNAPSHOT", "--always")
     for start, codes in [(200, []), (300, ["SECOND_SNAPSHOT"])]:
         batch = [maxwell("bootstrap-start", start), maxwell("bootstrap-insert", start, dict(id=2, v=str(start)))]
         assert (warnings(cli.apply("t", batch)), values(cli)) == (codes, {2: str(start)})

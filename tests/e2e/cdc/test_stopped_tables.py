@@ -25,7 +25,7 @@ def test_only_its_own_code_lets_a_stopped_table_continue(cli):
     cli.run("table", "acknowledge", "t")
     accept(cli, "KEY_EXTENDED")
     stopped(cli, events, "ROWS_REMAIN")
-    assert "ROWS_REMAIN no longer stops" in cli.run("table", "acknowledge", "t", "--code", "rows_remain").stderr
+    assert "ROWS_REMAIN is accepted" in cli.run("table", "acknowledge", "t", "--code", "rows_remain").stderr
     assert (warnings(cli.apply("t", events)), ids(cli)) == (["ROWS_REMAIN"], [1, 2])
 
 

@@ -133,7 +133,7 @@ def test_debezium_events_reveal_renames_by_their_names_and_order(cli) -> None:
         (renamed(person(2), email="old") | {"email": None}, "old"),
     ]:
         stops(cli, [debezium(row, 2)], column)
-    cli.run("table", "acknowledge", "t", "--code", "COLUMN_SPLIT")
+    cli.run("table", "acknowledge", "t", "--code", "COLUMN_SPLIT", "--always")
     cli.apply("t", [debezium(without_note | {"city": "Oslo"}, 2)])
 
 

@@ -61,7 +61,7 @@ def compare_forms(cli, capture, text, untyped=(), **flat_options):
     events = {n: value for n, value in changes(capture).items() if value["payload"]["source"]["table"] == table}
     if (capture, table) == ("small-mysql", "customers"):
         # Its source renames `dt`, and the events here lack that DDL.
-        cli.run("table", "acknowledge", name, "--code", "COLUMN_SPLIT")
+        cli.run("table", "acknowledge", name, "--code", "COLUMN_SPLIT", "--always")
     cli.apply(name, cli.write("events.jsonl", b"".join(load(capture, "sch")[number] for number in events)))
     expected, resolved = cli.rows(name), cli.json("table", "describe", name)["spec"]
     schema = [{k: v for k, v in column.items() if k != "since"} for column in resolved["columns"]]

@@ -165,8 +165,22 @@ def test_a_stopped_table_is_continued_after_a_confirmation(rig, cli, page):
     check(page, "stopped-table", "TABLE_WOULD_DIFFER")
     press(page, "Accept and continue")
     expect(table_row(page, "landed.items").locator(".badge")).to_have_text("warned")
-    assert "NULL_AS_TEXT is only a warning for this table, and its rows can differ" in questions[0]
+    assert "Its rows can then differ from their source" in questions[0]
     assert len(node.rows("landed.items")) == 1
+
+
+def test_an_accepted_stop_of_a_submitted_batch_is_shown_as_accepted(rig, cli, page):
+    node = rig.node()
+    node.create({"name": "t", "keys": ["id"], "sequence_by": "seq"})
+    file = cli.write("1.csv", "id,seq,note\n1,1,\\N\n")
+    node.fails("apply", "t", file)
+    page.on("dialog", lambda dialog: dialog.accept())
+    page.goto(node.http)
+    press(page, "Accept and continue")
+    expect(table_row(page, "t").locator(".badge")).to_have_text("accepted")
+    page.reload()
+    check(page, "accepted-stop", "NULL_AS_TEXT is accepted; submit the batch again")
+    expect(page.get_by_role("button", name="Accept and continue")).to_have_count(0)
 
 
 def test_compute_nodes_their_statements_and_their_loss_are_shown(rig, page, eventually):
