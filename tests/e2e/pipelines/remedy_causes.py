@@ -110,6 +110,16 @@ class DroppedPartition(MysqlCause):
         self.site.cli.apply(self.site.table, dump, *shlex.split(quoted(stop["hint"], "--snapshot-position")))
 
 
+class DroppedPartitionOfAnArchive(DroppedPartition):
+    name, sites = "ROWS_REMAIN", ("applied",)
+    spec = DEBEZIUM | {"mode": "append", "keys": []}
+
+    def follow(self, stop):
+        assert "load a new table from a new snapshot" in stop["hint"]
+        self.site.use_new_table()
+        self.site.send(self.snapshot())
+
+
 class ReusedName(MysqlCause):
     name, sites = "COLUMN_REUSED", ("applied", "node")
 
@@ -173,7 +183,7 @@ class ArchiveInTheStream(MysqlCause):
 
     def provoke(self, database="archive"):
         archived = {"op": "c", "after": {"id": 10, "v": "archived"}, "source": self.place(db=database)}
-        self.site.send([archived, self.insert()])
+        self.site.send([archived])
 
     def follow(self, stop):
         assert "set source.table to one of them, which skips the events of the other" in stop["hint"]
@@ -243,6 +253,8 @@ class ExpiredBeginning(MysqlCause):
 
     def follow(self, stop):
         assert "snapshot the source table again, and then set source.kafka.start to earliest" in stop["hint"]
+        assert quoted(stop["hint"], "source.") == "source.on_resnapshot: sync"
+        self.site.configure(source={"on_resnapshot": "sync"})
         self.site.send(self.snapshot())
         self.site.options["start"] = "earliest"
 
@@ -601,7 +613,7 @@ class DuplicateKeys(Halt):
         self.site.cli.run("pipeline", "recopy", "shop", "--table", "shop.t")
 
     def follow(self, stop):
-        assert "duplicates" in stop["hint"]
+        assert "first remove the duplicates from the source" in stop["hint"]
         self.sql("UPDATE t SET v = id")
         super().follow(stop)
 
@@ -610,8 +622,12 @@ class LargeRepair(Halt):
     name, is_cheap = "repair", False
 
     def provoke(self):
-        rows = ", ".join(f"({self.next()}, 0)" for _ in range(9))
-        self.site.cli.run("sql", f"INSERT INTO shop.t (id, v) VALUES {rows}")
+        start = self.next()
+        self.sql(f"INSERT INTO t SELECT n, n FROM generate_series({start}, {start + 3}) n")
+        self.site.commit()
+        publication = self.site.db.admin("SELECT pubname FROM pg_publication WHERE pubdelete").strip()
+        publish = f"ALTER PUBLICATION {publication} SET (publish = 'insert, update%s, truncate')"
+        self.site.db.admin(f"{publish % ''}; DELETE FROM t WHERE id > 1; {publish % ', delete'}")
         self.site.verify = {"interval": "1s"}
         self.until_halted()
 

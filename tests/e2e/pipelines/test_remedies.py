@@ -6,7 +6,7 @@ import subprocess
 import sys
 
 import pytest
-from remedy_causes import IN_PROCESS, ROWS
+from remedy_causes import IN_PROCESS, ROWS, DroppedPartition
 from remedy_sites import AppliedSite, DeltaSite, KafkaSite, LandedSite, MirrorSite
 
 NUMBERS = itertools.count()
@@ -139,3 +139,30 @@ def test_an_acceptance_covers_one_event_or_one_subject(row, site, reference):
         if not cause.spread():
             return
     assert stop_of(site)["remedy"]["code"] == row.name
+
+
+@pytest.mark.core
+@pytest.mark.parametrize("site_name", ["applied"])
+def test_a_resync_before_the_dropped_partition_does_not_end_its_stop(site):
+    cause = DroppedPartition(site)
+    cause.start()
+    watermark = json.dumps(site.cli.json("table", "describe", "t")["watermark"])
+    cause.provoke()
+    stop_of(site)
+    dump = [{"id": key, "v": value} for key, value in cause.source.items()]
+    site.cli.apply("t", dump, "--snapshot-position", watermark)
+    cause.follow(stop_of(site))
+    assert_continues(cause)
+
+
+@pytest.mark.core
+@pytest.mark.parametrize("site_name", ["applied"])
+def test_only_always_accepts_an_event_in_advance(site):
+    cause = DroppedPartition(site)
+    cause.start()
+    assert "nothing was accepted" in site.run("tidegate table acknowledge t --code ROWS_REMAIN").stderr
+    cause.provoke()
+    site.run(stop_of(site)["remedy"]["command"] + " --always")
+    for _ in range(2):
+        site.commit()
+        cause.provoke()

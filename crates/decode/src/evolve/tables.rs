@@ -116,7 +116,8 @@ impl Findings {
                 None => {
                     let is_damage =
                         is_certain && !(keeps_rows && own.change == TableChange::Partitions);
-                    let warning = warnings::table_changed(own.change, is_damage, sequence);
+                    let warning =
+                        warnings::table_changed(own.change, is_damage, sequence, spec.mode);
                     let warning = warning.map(|warning| warning.at(own.at.to_string()));
                     let dated = warning.map(|warning| (warning, sequence.cloned()));
                     effects.warnings.extend(dated);

@@ -2,10 +2,11 @@
 
 use std::collections::HashSet;
 
-use tidegate_change::quoting::shell_word;
+use serde_json::Value;
+use tidegate_change::quoting::{shell_option, shell_word};
 use tidegate_change::spec::layout::ResolvedColumn;
 use tidegate_change::spec::{
-    ChangeKind, ColumnChange, ResolvedSpec, SchemaEvolution, SourceFormat,
+    ChangeKind, ColumnChange, ResolvedSpec, SchemaEvolution, SourceFormat, TableMode,
 };
 use tidegate_change::{Error, Warning, WarningCode};
 
@@ -222,7 +223,8 @@ pub(super) fn not_filled(spec: &ResolvedSpec, name: &str) -> Warning {
 pub(super) fn table_changed(
     change: TableChange,
     is_damage: bool,
-    sequence: Option<&serde_json::Value>,
+    sequence: Option<&Value>,
+    mode: TableMode,
 ) -> Option<Warning> {
     let message = match change {
         TableChange::Created => return None,
@@ -260,22 +262,24 @@ pub(super) fn table_changed(
     } else {
         WarningCode::SourceDdl
     };
+    let keep = "or set on_truncate: ignore to keep the rows";
+    if mode != TableMode::Cdc {
+        let remedy = format!("load a new table from a new snapshot, {keep}");
+        return Some(warning(code).with_remedy(remedy));
+    }
     // At an earlier position, the events in between would bring their rows back.
     let position = sequence.map_or_else(
         || "a --snapshot-position after this change".to_owned(),
         |sequence| {
             format!(
                 "`{}`",
-                tidegate_change::quoting::shell_option(
-                    "--snapshot-position",
-                    &sequence.to_string()
-                )
+                shell_option("--snapshot-position", &sequence.to_string())
             )
         },
     );
     Some(warning(code).with_remedy(format!(
         "resync the table by applying a new dump with {position}, which deletes every row that the dump lacks, whatever \
-         its source table; or set on_truncate: ignore to keep the rows"
+         its source table; {keep}"
     )))
 }
 

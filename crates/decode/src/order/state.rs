@@ -321,10 +321,13 @@ impl SourceState {
             _ => repeats_file.then(|| snapshot_code(spec))?,
         };
         let cause = "a second full load deletes no rows, and may not replace earlier changes";
-        Some(Warning::new(code, cause).with_remedy(
-            "apply all of it with --snapshot-position to resync the table, which deletes every row that \
-             it lacks",
-        ))
+        let remedy = match spec.mode {
+            TableMode::Cdc => {
+                "apply all of it with --snapshot-position to resync the table, which deletes every row that it lacks"
+            }
+            _ => "load a new table from it",
+        };
+        Some(Warning::new(code, cause).with_remedy(remedy))
     }
 
     fn span_with(&self, batch: &Observed) -> Option<Span> {

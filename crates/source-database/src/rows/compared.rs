@@ -190,7 +190,7 @@ pub(crate) fn explain_duplicate(error: Error) -> Error {
             Code::DuplicateKey,
             "the source has several rows with the same key",
         )
-        .with_hint("set `keys` to columns that are unique and never NULL"),
+        .with_hint("first remove the duplicates from the source, or set `keys` to columns that are unique and never NULL"),
         _ => error,
     }
 }

@@ -53,7 +53,7 @@ impl Driver<'_> {
         if is_start_chosen || !self.session.positions_of(table, "").is_empty() {
             return Ok(());
         }
-        let remedy = "snapshot the source table again, and then set source.kafka.start to earliest";
+        let remedy = "snapshot the source table again, and then set source.kafka.start to earliest and `source.on_resnapshot: sync`";
         let Some(warning) = self.partial_histories(table, remedy).pop() else {
             return Ok(());
         };
