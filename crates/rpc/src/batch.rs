@@ -162,6 +162,7 @@ impl From<v1::BatchWarning> for Warning {
             column: warning.column,
             position: warning.position,
             count: warning.count,
+            subject: None,
             remedy: warning.remedy,
         }
     }

@@ -32,6 +32,7 @@ impl From<v1::LastingWarning> for LastingWarning {
                 position: message.position,
                 count: message.count,
                 remedy: None,
+                subject: None,
             },
         }
     }

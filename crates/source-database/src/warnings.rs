@@ -66,7 +66,7 @@ pub(crate) async fn end_warning(
                 .sink
                 .tables()
                 .withdraw(table, has_ended)
-                .await?
+                .await?;
         }
         None => session.checkpoint.warnings.withdraw_if(has_ended),
     }

@@ -150,6 +150,7 @@ pub(crate) async fn compare(
             warning = Some(
                 Warning::new(WarningCode::PartialRecord, cause)
                     .with_remedy(remedy)
+                    .about(&position)
                     .at(position),
             );
             entries.push(format!("{prefix}{entry}\treported"));

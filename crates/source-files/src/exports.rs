@@ -256,7 +256,8 @@ impl FileReader<'_> {
             let cause = format!("the export {}", flaw.cause);
             let warning = Warning::new(WarningCode::IncompleteExport, cause)
                 .with_remedy(format!("{}; {effect}", flaw.remedy));
-            let warning = warning.at(format!("version {}", parts.export.version));
+            let version = format!("version {}", parts.export.version);
+            let warning = warning.about(&version).at(version);
             self.session.stop_or_warn(table, warning).await?;
             if flaw.has_lost_parts {
                 return Ok(self.skip(table, entries));

@@ -106,6 +106,7 @@ impl FileReader<'_> {
                               the snapshot lacks";
                 let warning = Warning::new(WarningCode::SecondSnapshot, cause)
                     .with_remedy(remedy)
+                    .about(format!("{} {}", file.name, file.stamp))
                     .at(&*file.name);
                 if let Err(error) = self.session.stop_or_warn(&target.name, warning).await {
                     self.session.stops_mut().fail(&target.name, &error);

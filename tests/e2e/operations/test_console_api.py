@@ -112,6 +112,19 @@ def test_a_warned_table_is_acknowledged_only_from_the_consoles_origin(rig):
     assert states(rig, node) == {"orders": "active"}
 
 
+def test_a_stop_is_accepted_only_on_request_and_then_shown_as_accepted(rig):
+    node = rig.node()
+    node.create({"name": "t", "keys": ["id"], "sequence_by": "seq"})
+    node.fails("apply", "t", node.write("1.csv", "id,seq,note\n1,1,\\N\n"))
+    for accepts, state, action in [(False, "failing", "acknowledge"), (True, "accepted", "retry")]:
+        body = {"codes": ["NULL_AS_TEXT"], "accepts": accepts}
+        assert rig.fetch(node, "/api/table/acknowledge?table=t", None, body)[0] == 200
+        [problem] = get(rig, node, "attention")["tables"][0]["problems"]
+        [stop] = node.json("table", "describe", "t")["stops"]
+        assert (problem["state"], problem["remedy"]["action"]) == (state, action)
+        assert (problem["hint"], problem["remedy"]) == (stop["hint"], stop["remedy"])
+
+
 def test_jobs_are_listed_by_role_and_an_operator_cancels_one(rig, aws, s3, eventually):
     s3.put_object(Key="held.jsonl", Body=json.dumps(EVENT))
     bad = rig.cli.write("in/bad.jsonl", [EVENT | {"id": None}])

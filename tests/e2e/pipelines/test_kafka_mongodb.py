@@ -91,6 +91,18 @@ def test_a_second_snapshot_needs_a_policy(cli, feed):
     assert (stored(cli), codes(cli)) == ([{"_id": 1}], [])
 
 
+def test_an_accepted_snapshot_may_fill_several_batches_but_covers_no_later_one(cli, feed):
+    def copied(key):
+        return event("r", key, {"_id": key}, snapshot="true", ord=-1)
+
+    feed(copied(1))
+    feed(event("u", 1, ANN), copied(1), code=1)
+    cli.run("table", "acknowledge", "a", "--code", "SECOND_SNAPSHOT")
+    feed()
+    feed(copied(2), event("u", 1, ANN))
+    assert feed(copied(1), code=1)["error"]["code"] == "RESNAPSHOT"
+
+
 @pytest.mark.parametrize("second_start", [{"ts_ms": 1_790_000_029_000}, {"ord": -1}])
 def test_a_snapshot_that_starts_again_needs_a_policy(cli, feed, second_start):
     for key in 1, 2:

@@ -6,7 +6,7 @@ import subprocess
 import sys
 
 import pytest
-from remedy_causes import IN_PROCESS, ROWS, DroppedPartition
+from remedy_causes import IN_PROCESS, ROWS, DmsReload, DroppedPartition
 from remedy_sites import AppliedSite, DeltaSite, KafkaSite, LandedSite, MirrorSite
 
 NUMBERS = itertools.count()
@@ -166,3 +166,65 @@ def test_only_always_accepts_an_event_in_advance(site):
     for _ in range(2):
         site.commit()
         cause.provoke()
+
+
+@pytest.mark.parametrize("site_name", ["landed"])
+@pytest.mark.parametrize("row", [pytest.param(DroppedPartition, marks=pytest.mark.core), DmsReload])
+@pytest.mark.parametrize("is_accepted", [False, True])
+def test_an_event_that_arrives_before_the_retry_stops_the_table_again(row, site, is_accepted):
+    cause = row(site)
+    cause.start()
+    cause.provoke()
+    stop = stop_of(site)
+    if is_accepted:
+        site.run(stop["remedy"]["command"])
+    else:
+        cause.follow(stop)
+    cause.provoke()
+    cause.follow(stop_of(site))
+    assert_continues(cause)
+
+
+@pytest.mark.parametrize("site_name", ["landed"])
+@pytest.mark.parametrize("row", [DroppedPartition, DmsReload])
+def test_a_restore_that_undoes_a_resync_brings_the_stop_back(row, site):
+    cause = row(site)
+    cause.start()
+    cause.provoke()
+    stop = stop_of(site)
+    before = site.cli.json("table", "describe", "t")["version"]
+    cause.follow(stop)
+    site.cli.run("restore", "t", "--version", before)
+    cause.follow(stop_of(site))
+    assert_continues(cause)
+
+
+@pytest.mark.core
+@pytest.mark.parametrize("site_name", ["landed"])
+def test_only_a_resync_from_the_new_load_ends_its_stop(site):
+    cause = DmsReload(site)
+    cause.start()
+    old = site.cli.write("old/LOAD00000001.csv", site.file.read_text())
+    cause.provoke()
+    # A load starts before it sends its first row, so the right position can be this early too.
+    position = json.dumps({"commit_time": "2026-05-01T08:19:00Z"})
+    stop_of(site)
+    site.cli.apply("t", old, "--snapshot-position", position)
+    stop_of(site)
+    site.cli.apply("t", site.file, "--snapshot-position", position.replace("19:00", "19:30"))
+    assert_continues(cause)
+
+
+@pytest.mark.parametrize("site_name", ["landed"])
+def test_a_resync_ends_the_stop_of_an_event_without_a_position_but_not_the_next(site):
+    cause = DroppedPartition(site)
+    cause.spec = cause.spec | {"sequence_by": "id"}
+    cause.start()
+    for is_last in False, True:
+        cause.provoke()
+        assert "a --snapshot-position after this change" in stop_of(site)["hint"]
+        dump = [{"id": key, "v": value} for key, value in cause.source.items()]
+        site.cli.apply("t", dump, "--snapshot-position", cause.position)
+        if is_last:
+            assert_continues(cause)
+    assert "SOURCE_DDL" in [warning["code"] for warning in site.cli.json("table", "describe", "t")["warnings"]]

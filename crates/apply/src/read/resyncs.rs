@@ -8,7 +8,8 @@
 //! 20  drop its partition   a resync at 5 lets the insert bring key 1 back, so the table stays stopped
 //! ```
 //!
-//! Where the event has no position, only the order of the two is known: a resync that followed the stop ends it.
+//! A resync from the files of a DMS load remembers that load, which is then not reported at all. Where an event has no
+//! position, only the order of the two is known: a resync that followed the stop ends it, and leaves a warning.
 
 use serde_json::{Value, json};
 use tidegate_change::sequence::SequenceEncoder;
@@ -20,58 +21,71 @@ use super::spec::ReadSpec;
 /// The member of a DMS sequence that dates a full load.
 const COMMIT_TIME: &str = "commit_time";
 
-/// Whether the warning reports DDL that removed rows, which a resync has removed too.
+/// What remains of a warning about DDL, which has this sequence if that is known.
 ///
 /// # Errors
 /// `INVALID_SPEC` if the table's stored sequence type is invalid.
-pub(super) fn covers_ddl(
+pub(super) fn of_ddl(
     spec: &ReadSpec,
-    warning: &Warning,
+    warning: Warning,
     sequence: Option<&Value>,
-) -> Result<bool> {
+) -> Result<Option<Warning>> {
     if !warning.is(WarningCode::RowsRemain) {
-        return Ok(false);
+        return Ok(Some(warning));
     }
-    match sequence {
-        Some(sequence) => is_resynced_at(spec, sequence),
-        None => Ok(followed_stop(spec, warning)),
-    }
+    after_resync(spec, warning, sequence, WarningCode::SourceDdl)
 }
 
-/// Whether the warning reports a second load that has been applied as a resync. Its rows are dated when they were sent,
-/// which is later than its position, so a resync that followed the stop counts too.
+/// What remains of a warning about the order of a batch, whose full load of DMS started at this time if it has one.
 ///
 /// # Errors
-/// As [`covers_ddl`].
-pub(super) fn covers_load(
+/// As [`of_ddl`].
+pub(super) fn of_load(
     spec: &ReadSpec,
-    warning: &Warning,
+    warning: Warning,
     start_ms: Option<i64>,
-) -> Result<bool> {
-    if !warning.is(WarningCode::SecondSnapshot) {
-        return Ok(false);
+) -> Result<Option<Warning>> {
+    // A load that is applied as a snapshot replaces the rows.
+    if spec.snapshot.is_some() {
+        return Ok(None);
     }
-    if followed_stop(spec, warning) {
-        return Ok(true);
+    if !warning.is(WarningCode::SecondSnapshot) {
+        return Ok(Some(warning));
     }
 
     let resync = spec.order.latest_resync();
     let is_dated = spec.resolved.spec.sequence_by.is_none()
         && resync.is_some_and(|sequence| sequence.get(COMMIT_TIME).is_some());
-    let Some(start_ms) = start_ms.filter(|_| is_dated) else {
-        return Ok(false);
-    };
-    let mut text = Vec::new();
-    write_timestamp(start_ms.saturating_mul(1_000), true, &mut text);
-    is_resynced_at(
-        spec,
-        &json!({ COMMIT_TIME: String::from_utf8_lossy(&text) }),
-    )
+    let sequence = start_ms.filter(|_| is_dated).map(|start_ms| {
+        let mut text = Vec::new();
+        write_timestamp(start_ms.saturating_mul(1_000), true, &mut text);
+        json!({ COMMIT_TIME: String::from_utf8_lossy(&text) })
+    });
+    after_resync(spec, warning, sequence.as_ref(), WarningCode::Resnapshot)
 }
 
-fn followed_stop(spec: &ReadSpec, warning: &Warning) -> bool {
+/// `doubt` is the code of the warning that takes the place of the stop if the event has no sequence.
+fn after_resync(
+    spec: &ReadSpec,
+    warning: Warning,
+    sequence: Option<&Value>,
+    doubt: WarningCode,
+) -> Result<Option<Warning>> {
+    if let Some(sequence) = sequence {
+        return Ok((!is_resynced_at(spec, sequence)?).then_some(warning));
+    }
     let accepted = spec.accepted.as_ref();
-    accepted.is_some_and(|causes| causes.precedes_resync(warning))
+    if !accepted.is_some_and(|causes| causes.precedes_resync(&warning)) {
+        return Ok(Some(warning));
+    }
+    let message = format!(
+        "{}; the table was resynced since, so rows remain only if that dump or its position was older",
+        warning.cause()
+    );
+    Ok(Some(Warning {
+        position: warning.position,
+        ..Warning::new(doubt, message)
+    }))
 }
 
 /// Whether the table's latest resync is at or after a sequence.

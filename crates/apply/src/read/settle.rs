@@ -9,9 +9,7 @@ use arrow::datatypes::DataType;
 use serde::{Deserialize, Serialize};
 use tidegate_change::spec::{ResolvedSpec, TableLayout, TableMode};
 use tidegate_change::{AcceptedCauses, Error, Result};
-use tidegate_decode::{
-    BatchRows, DdlMemory, Findings, Observed, SourceState, TypeConversion, evolve,
-};
+use tidegate_decode::{BatchRows, DdlMemory, Findings, SourceState, TypeConversion, evolve};
 use tidegate_delta::actions::DomainMetadata;
 use tidegate_privacy::guard::guard_columns;
 
@@ -133,7 +131,7 @@ pub(crate) fn settle(spec: &ReadSpec, mut summaries: Vec<ReadSummary>) -> Result
     }
     if spec.snapshot.is_some() {
         // Its rows take the given position instead of their own.
-        findings.order = Observed::default();
+        findings.order = std::mem::take(&mut findings.order).into_loads();
     }
     let (order, advance) = spec.order.settle(&spec.resolved.spec, &findings.order)?;
     if evolved.is_some() || order != spec.order {
@@ -164,7 +162,7 @@ pub(crate) fn settle(spec: &ReadSpec, mut summaries: Vec<ReadSummary>) -> Result
     let mut columns = findings.column_warnings(stored, &spec.resolved, latest_ms);
     columns.extend_from_slice(&spec.conversion_warnings);
     for warning in advance.warnings {
-        if !resyncs::covers_load(spec, &warning, advance.load_start_ms)? {
+        if let Some(warning) = resyncs::of_load(spec, warning, advance.load_start_ms)? {
             all.warnings.push(warning);
         }
     }
@@ -237,6 +235,7 @@ fn conclude(
     domains.extend(private);
     domains.extend(spec.sequences.mark_checked(&all.forms));
     source_changes::check_stops(spec, &all)?;
+    all.warnings.forget_subjects();
     all.carried.resize(layout.payload_columns().count(), false);
     let settled = Settled {
         snapshot: serde_json::Value::Null,

@@ -42,7 +42,7 @@ pub(super) fn follow(
         all.warnings.push(warning);
     }
     for (warning, sequence) in effects.warnings {
-        if !resyncs::covers_ddl(spec, &warning, sequence.as_ref())? {
+        if let Some(warning) = resyncs::of_ddl(spec, warning, sequence.as_ref())? {
             all.warnings.push(warning);
         }
     }

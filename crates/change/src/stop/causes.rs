@@ -6,7 +6,7 @@ use super::StopRemedy;
 use crate::quoting::printable;
 use crate::{Code, Error, Result, Warning, WarningCode};
 
-/// The subjects that an error lists beside its first.
+/// The further places that an error lists beside its first.
 const LISTED_MAX: usize = 8;
 
 /// How long the acceptance of a cause lasts.
@@ -62,18 +62,10 @@ impl WarningCode {
     }
 }
 
-/// What an acceptance of the warning is limited to: a source table, an export, a file or a column. Empty for the table.
+/// What an acceptance of the warning is limited to: an event, a source table or a column. Empty for the whole table.
 fn subject_of(warning: &Warning) -> &str {
-    let subject = match WarningCode::from_name(&warning.code) {
-        Some(
-            WarningCode::IncompleteExport
-            | WarningCode::PartialRecord
-            | WarningCode::SecondSnapshot
-            | WarningCode::SecondSource,
-        ) => &warning.position,
-        _ => &warning.column,
-    };
-    subject.as_deref().unwrap_or_default()
+    let subject = warning.subject.as_ref().or(warning.column.as_ref());
+    subject.map_or("", String::as_str)
 }
 
 /// The causes that do not stop one batch. [`super::StopRecord::accepted_for`] provides them.
@@ -118,14 +110,12 @@ impl AcceptedCauses {
         let Some(first) = stopping.next() else {
             return Ok(());
         };
-        let others = stopping.filter(|other| other.code == first.code);
-        let mut others = BTreeSet::from_iter(others.map(subject_of));
-        others.remove(subject_of(first));
+        let others = Vec::from_iter(stopping.filter(|other| other.code == first.code));
         Err(stop(table, first, &others))
     }
 }
 
-fn stop(table: &str, warning: &Warning, others: &BTreeSet<&str>) -> Error {
+fn stop(table: &str, warning: &Warning, others: &[&Warning]) -> Error {
     let parts = [
         Some(format!("table {table}")),
         warning.position.clone(),
@@ -133,7 +123,10 @@ fn stop(table: &str, warning: &Warning, others: &BTreeSet<&str>) -> Error {
         Some(warning.cause().to_owned()),
     ];
     let mut message = Vec::from_iter(parts.into_iter().flatten()).join(": ");
-    let named = Vec::from_iter(others.iter().copied().filter(|name| !name.is_empty()));
+    let places = others
+        .iter()
+        .filter_map(|other| other.column.as_deref().or(other.position.as_deref()));
+    let named = Vec::from_iter(BTreeSet::from_iter(places));
     if !named.is_empty() {
         let listed = named[..named.len().min(LISTED_MAX)].join(", ");
         let rest = if named.len() > LISTED_MAX {
@@ -144,11 +137,12 @@ fn stop(table: &str, warning: &Warning, others: &BTreeSet<&str>) -> Error {
         message.push_str(&format!(" (likewise {listed}{rest})"));
     }
 
-    let subjects = std::iter::once(subject_of(warning)).chain(others.iter().copied());
+    let all = std::iter::once(warning).chain(others.iter().copied());
+    let subjects = BTreeSet::from_iter(all.map(subject_of));
     let remedy = StopRemedy::Acknowledge {
         table: table.to_owned(),
         code: warning.code.clone(),
-        subjects: subjects.map(str::to_owned).collect(),
+        subjects: subjects.into_iter().map(str::to_owned).collect(),
     };
     let advice = warning.remedy.as_deref().map(printable);
     let advice = advice.map(|text| format!("{text}; ")).unwrap_or_default();

@@ -13,7 +13,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 pub use causes::AcceptedCauses;
-pub use record::{AcceptanceTerm, BatchOwner, StopRecord};
+pub use record::{AcceptanceTerm, BatchOwner, PendingStops, StandingCauses, StopRecord};
 pub use remedy::StopRemedy;
 
 use crate::Error;

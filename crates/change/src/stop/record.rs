@@ -1,7 +1,7 @@
 //! What a table remembers of its stops and their acceptances. Pure.
 //!
 //! An acceptance must not outlast its occurrence, or it would turn the guard off. So the table notes each stop with the
-//! owner of the batch, and an acknowledgement accepts only noted stops. For example, a pipeline meets a dropped partition:
+//! owner of the batch and the identity of the event, and an acknowledgement accepts only noted stops. For example, a pipeline meets a dropped partition:
 //!
 //! ```text
 //! the batch fails          ROWS_REMAIN is pending for the pipeline
@@ -52,6 +52,8 @@ impl BatchOwner {
 /// How much an acknowledgement accepts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AcceptanceTerm {
+    /// Nothing: it only removes warnings.
+    Nothing,
     /// The stops that are pending.
     Pending,
     /// Every occurrence of the cause, until the table is replaced or dropped.
@@ -109,16 +111,30 @@ fn cause_of(remedy: Option<&StopRemedy>) -> Option<(&str, &[String])> {
     }
 }
 
-/// The stops and acceptances of one table, as its log stores them.
+/// The acceptances that outlast a commit. They are decisions about the source, so a restore keeps them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct StopRecord {
+pub struct StandingCauses {
     /// The codes that are accepted whatever their subject.
     always: BTreeSet<String>,
     /// Codes that describe the source, each with one subject for which it is accepted.
-    standing: BTreeSet<(String, String)>,
-    /// Oldest first.
-    pending: Vec<PendingStop>,
+    subjects: BTreeSet<(String, String)>,
+}
+
+/// The stops whose batches have not been committed, oldest first. A restore rewinds them, because it can undo a resync.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct PendingStops {
+    stops: Vec<PendingStop>,
+}
+
+/// The stops and acceptances of one table. Its log stores each part in a domain.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct StopRecord {
+    /// The acceptances that outlast a commit.
+    pub standing: StandingCauses,
+    /// The stops whose batches have not been committed.
+    pub pending: PendingStops,
 }
 
 impl StopRecord {
@@ -128,7 +144,9 @@ impl StopRecord {
     pub fn with_earlier(mut self, codes: BTreeSet<String>, keeps_events: bool) -> Self {
         let is_kept =
             |code: &String| keeps_events || CauseKind::of(code) == Some(CauseKind::Standing);
-        self.always.extend(codes.into_iter().filter(is_kept));
+        self.standing
+            .always
+            .extend(codes.into_iter().filter(is_kept));
         self
     }
 
@@ -136,13 +154,13 @@ impl StopRecord {
     #[must_use]
     pub fn accepted_for(&self, owner: &BatchOwner) -> AcceptedCauses {
         let causes = |phase| {
-            let stops = self.pending.iter();
+            let stops = self.pending.stops.iter();
             let stops = stops.filter(move |own| own.owner == *owner && own.phase == phase);
             stops.flat_map(PendingStop::causes)
         };
-        let standing = self.standing.iter().cloned();
+        let standing = self.standing.subjects.iter().cloned();
         AcceptedCauses {
-            codes: self.always.clone(),
+            codes: self.standing.always.clone(),
             subjects: standing.chain(causes(StopPhase::Accepted)).collect(),
             resynced: causes(StopPhase::Resynced).collect(),
         }
@@ -153,22 +171,23 @@ impl StopRecord {
         let is_open =
             |known: &PendingStop| known.owner == *owner && known.phase == StopPhase::Stopped;
         let is_same = |known: &PendingStop| known.stop.remedy.as_ref() == error.remedy();
-        let mut stops = self.pending.iter();
+        let mut stops = self.pending.stops.iter();
         if stops.any(|known| is_open(known) && is_same(known) && !known.is_passed) {
             return;
         }
 
         // The batch's accepted stops stay, because it still has to pass them.
         self.pending
+            .stops
             .retain(|known| !(is_open(known) || known.owner == *owner && is_same(known)));
-        self.pending.push(PendingStop {
+        self.pending.stops.push(PendingStop {
             owner: owner.clone(),
             stop: TableStop::of(error),
             phase: StopPhase::Stopped,
             is_passed: false,
         });
-        let excess = self.pending.len().saturating_sub(PENDING_MAX);
-        self.pending.drain(..excess);
+        let excess = self.pending.stops.len().saturating_sub(PENDING_MAX);
+        self.pending.stops.drain(..excess);
     }
 
     /// Accepts a code, and returns whether it no longer stops a batch that it has stopped, or would stop.
@@ -176,7 +195,7 @@ impl StopRecord {
     /// `has_warned` says that the acknowledgement removes a warning with this code, so that it is about the past. Otherwise
     /// a cause that describes the source can be accepted before its first stop.
     pub fn accept(&mut self, code: &str, term: AcceptanceTerm, has_warned: bool) -> bool {
-        let Some(kind) = CauseKind::of(code) else {
+        let Some(kind) = CauseKind::of(code).filter(|_| term != AcceptanceTerm::Nothing) else {
             return false;
         };
         let is_standing = kind == CauseKind::Standing;
@@ -184,6 +203,7 @@ impl StopRecord {
         // A passed batch may have been abandoned, so it counts only if it is the latest that this code has stopped.
         let stops = self
             .pending
+            .stops
             .iter_mut()
             .rev()
             .filter(|own| own.code() == code);
@@ -195,22 +215,32 @@ impl StopRecord {
             has_stopped = true;
             stop.phase = StopPhase::Accepted;
             if is_standing {
-                self.standing.extend(stop.causes());
+                self.standing.subjects.extend(stop.causes());
             }
         }
 
-        let is_known = self.standing.iter().any(|(known, _)| known == code);
+        let is_known = self
+            .standing
+            .subjects
+            .iter()
+            .any(|(known, _)| known == code);
         let is_in_advance = is_standing && !has_stopped && !has_warned && !is_known;
         if term == AcceptanceTerm::Always || is_in_advance {
-            self.always.insert(code.to_owned());
+            self.standing.always.insert(code.to_owned());
         }
-        has_stopped || self.always.contains(code)
+        has_stopped || self.is_always_accepted(code)
+    }
+
+    /// Whether a code never stops the table.
+    #[must_use]
+    pub fn is_always_accepted(&self, code: &str) -> bool {
+        self.standing.always.contains(code)
     }
 
     /// Notes a commit, which uses up the acceptances of its owner. A resync also ends the stops for missed deletes.
     pub fn follow_commit(&mut self, owner: &BatchOwner, is_resync: bool) {
-        self.pending.retain(|known| known.owner != *owner);
-        for stop in &mut self.pending {
+        self.pending.stops.retain(|known| known.owner != *owner);
+        for stop in &mut self.pending.stops {
             let is_ended = CauseKind::of(stop.code()) == Some(CauseKind::MissedDeletes);
             if is_resync && is_ended {
                 stop.phase = StopPhase::Resynced;
@@ -226,8 +256,8 @@ impl StopRecord {
     #[must_use]
     pub fn shown(&self, of_pipelines: Vec<TableStop>) -> Vec<TableStop> {
         let mut shown = Vec::from_iter(of_pipelines.into_iter().map(|stop| self.reviewed(stop)));
-        for (position, pending) in self.pending.iter().enumerate() {
-            let mut later = self.pending[position + 1..].iter();
+        for (position, pending) in self.pending.stops.iter().enumerate() {
+            let mut later = self.pending.stops[position + 1..].iter();
             let is_latest = later.all(|other| other.owner != pending.owner);
             let is_direct = !matches!(pending.owner, BatchOwner::Pipeline(_));
             if is_direct && is_latest && !pending.is_passed {
@@ -253,10 +283,11 @@ impl StopRecord {
         let accepted = self.accepted_for(owner);
         let is_resynced =
             |subject: &String| (accepted.resynced).contains(&(code.to_owned(), subject.clone()));
-        let state = if subjects.iter().all(|name| accepted.contains(code, name)) {
-            format!("{code} is accepted")
+        // Only the next attempt can tell whether a resync was late enough.
+        let (state, accepted) = if subjects.iter().all(|name| accepted.contains(code, name)) {
+            (format!("{code} is accepted"), Some(code.to_owned()))
         } else if subjects.iter().all(is_resynced) {
-            "the table has been resynced since".to_owned()
+            ("the table has been resynced since".to_owned(), None)
         } else {
             return stop;
         };
@@ -265,7 +296,6 @@ impl StopRecord {
             BatchOwner::Pipeline(_) => "the table continues with the pipeline's next attempt",
             BatchOwner::Source(_) | BatchOwner::Content(_) => "submit the batch again",
         };
-        let accepted = Some(code.to_owned());
         TableStop {
             hint: format!("{state}; {step}"),
             remedy: Some(StopRemedy::Retry { accepted }),
@@ -331,6 +361,25 @@ mod tests {
         accept(&mut record, "ROWS_REMAIN");
         assert!(submit(&mut record, &owner, &[]));
         assert!(!submit(&mut record, &owner, &[dropped()]));
+    }
+
+    #[test]
+    fn an_acceptance_does_not_cover_an_event_that_joins_the_batch_later() {
+        let (mut record, owner) = (StopRecord::default(), BatchOwner::Pipeline("p".into()));
+        let events = [dropped().about("first"), dropped().about("second")];
+        submit(&mut record, &owner, &events[..1]);
+        accept(&mut record, "ROWS_REMAIN");
+        assert!(!submit(&mut record, &owner, &events));
+        accept(&mut record, "ROWS_REMAIN");
+        assert!(submit(&mut record, &owner, &events));
+    }
+
+    #[test]
+    fn removing_a_warning_accepts_no_stop() {
+        let mut record = StopRecord::default();
+        submit(&mut record, &FIRST, &[dropped()]);
+        assert!(!record.accept("ROWS_REMAIN", AcceptanceTerm::Nothing, true));
+        assert!(!submit(&mut record, &FIRST, &[dropped()]));
     }
 
     #[test]

@@ -14,12 +14,12 @@ pub enum StopRemedy {
         table: String,
         /// The warning code of the cause.
         code: String,
-        /// The columns, source tables or files that have the cause. An empty name stands for the whole table.
+        /// The events, columns or source tables that have the cause. An empty text stands for the whole table.
         subjects: Vec<String>,
     },
     /// Submit the same work again. Its cause has ended, or will end by itself.
     Retry {
-        /// The warning code of a stop that has been accepted, or that a resync has ended.
+        /// The warning code of a stop that has been accepted.
         accepted: Option<String>,
     },
     /// Replace the rows of a mirror's table with those of its source.

@@ -30,6 +30,9 @@ pub struct Warning {
     /// The end of the message, if that says how to continue a table that the warning stops.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub remedy: Option<String>,
+    /// Identifies the event or the source that stops a table, if its column does not. Only the check of stops needs it.
+    #[serde(skip)]
+    pub subject: Option<String>,
 }
 
 impl Warning {
@@ -47,6 +50,7 @@ impl Warning {
             position: None,
             count: 1,
             remedy: None,
+            subject: None,
         }
     }
 
@@ -80,6 +84,13 @@ impl Warning {
     #[must_use]
     pub fn in_column(mut self, column: impl Into<String>) -> Self {
         self.column = Some(column.into());
+        self
+    }
+
+    /// Sets what an acceptance is limited to. It must be the same in every attempt, and differ for a later event.
+    #[must_use]
+    pub fn about(mut self, subject: impl Into<String>) -> Self {
+        self.subject = Some(subject.into());
         self
     }
 
@@ -134,13 +145,11 @@ impl fmt::Display for Warning {
 pub struct Warnings(Vec<Warning>);
 
 impl Warnings {
-    /// Adds a warning, or merges it into the one with the same code, column and message.
+    /// Adds a warning, or merges it into the one with the same code, column, message and subject.
     pub fn push(&mut self, warning: Warning) {
-        if let Some(known) = self
-            .0
-            .iter_mut()
-            .find(|known| known.identity() == warning.identity())
-        {
+        if let Some(known) = self.0.iter_mut().find(|known| {
+            known.identity() == warning.identity() && known.subject == warning.subject
+        }) {
             known.count += warning.count;
             // Shorter first, so that line 9 precedes line 10.
             let positions = known.position.take().into_iter().chain(warning.position);
@@ -162,6 +171,16 @@ impl Warnings {
     pub fn add(&mut self, other: &Self) {
         for warning in &other.0 {
             self.push(warning.clone());
+        }
+    }
+
+    /// Merges the warnings that differ only in their subject, as a result shows them.
+    pub fn forget_subjects(&mut self) {
+        for warning in std::mem::take(&mut self.0) {
+            self.push(Warning {
+                subject: None,
+                ..warning
+            });
         }
     }
 

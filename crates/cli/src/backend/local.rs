@@ -71,6 +71,7 @@ impl Backend for Local<'_> {
         Ok(v1::AcknowledgeTableWarningsResponse {
             warnings: tidegate_client::convert_warnings(done.warnings),
             accepted_codes: done.accepted_codes,
+            always_codes: done.always_codes,
         })
     }
 

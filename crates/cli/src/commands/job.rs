@@ -205,9 +205,13 @@ fn show(context: &Context, job: v1::Job) -> Result<()> {
             "buckets_total": progress.buckets_total,
         })
     });
-    let error = job
-        .error
-        .map(|error| json!({"code": error.code, "message": error.message, "hint": error.hint}));
+    let error = job.error.map(|error| {
+        let remedy = error
+            .remedy
+            .as_deref()
+            .and_then(tidegate_change::StopRemedy::from_json);
+        json!({"code": error.code, "message": error.message, "hint": error.hint, "remedy": remedy})
+    });
     render::object(
         context,
         &JobDetails {

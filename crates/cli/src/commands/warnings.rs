@@ -57,8 +57,8 @@ pub(crate) fn accepted(
                 continue;
             }
             "has not stopped this table, so nothing was accepted; --always accepts it in advance"
-        } else if request.always {
-            "no longer stops this table"
+        } else if response.always_codes.contains(&code) {
+            "is accepted for the whole table, and never stops it again"
         } else {
             "is accepted; submit the stopped batch again, unless a pipeline retries it"
         };

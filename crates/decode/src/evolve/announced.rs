@@ -45,6 +45,9 @@ pub(super) struct AnnouncedTable {
     /// The sequence that a row event at the statement's log position would have.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sequence: Option<Value>,
+    /// Identifies the statement. Empty in what earlier releases stored.
+    #[serde(default)]
+    pub statement: String,
     pub origin: Origin,
     pub time_ms: Option<i64>,
     pub at: FoundAt,
@@ -100,6 +103,7 @@ impl Announcements {
             change,
             name: record.qualified(name),
             sequence: record.sequence(plan),
+            statement: record.digest(),
             origin,
             time_ms,
             at: at.clone(),

@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 use tidegate_change::spec::{OnTruncate, ResolvedSpec, SOURCE_TABLE, TableMode};
-use tidegate_change::{Code, Error, Result, Warning};
+use tidegate_change::{Code, Error, Result, Warning, WarningCode};
 
 use super::announced::{AnnouncedTable, Origin};
 use super::memory::DdlMemory;
@@ -118,7 +118,11 @@ impl Findings {
                         is_certain && !(keeps_rows && own.change == TableChange::Partitions);
                     let warning =
                         warnings::table_changed(own.change, is_damage, sequence, spec.mode);
-                    let warning = warning.map(|warning| warning.at(own.at.to_string()));
+                    let warning = warning.map(|mut warning| {
+                        let is_event = warning.is(WarningCode::RowsRemain);
+                        warning.subject = is_event.then(|| own.statement.clone());
+                        warning.at(own.at.to_string())
+                    });
                     let dated = warning.map(|warning| (warning, sequence.cloned()));
                     effects.warnings.extend(dated);
                 }

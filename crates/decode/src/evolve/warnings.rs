@@ -295,6 +295,7 @@ pub(super) fn second_source(first: &str, second: &str) -> Warning {
     );
     Warning::new(WarningCode::SecondSource, cause)
         .with_remedy("set source.table to one of them, which skips the events of the other, or list both if they are one table")
+        .about(second)
         .at(second)
 }
 

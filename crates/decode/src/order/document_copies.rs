@@ -13,6 +13,8 @@ use super::entry::{LogEntry, Role};
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct DocumentCopies {
     first_change_ms: Option<i64>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    last_change_ms: Option<i64>,
     last_copy_ms: Option<i64>,
     /// The least and the greatest start of a snapshot, by the database's clock.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -27,6 +29,7 @@ impl DocumentCopies {
         let time = |is_wanted: bool| entry.processed_ms.filter(|_| is_wanted);
         Self {
             first_change_ms: time(entry.role == Role::Change),
+            last_change_ms: time(entry.role == Role::Change),
             last_copy_ms: time(matches!(entry.role, Role::Initial { .. })),
             starts: entry.copy_start.map(|start| [start; 2]),
             is_reported: false,
@@ -36,6 +39,7 @@ impl DocumentCopies {
     pub(super) fn extend(&mut self, next: &Self) {
         let changes = self.first_change_ms.into_iter().chain(next.first_change_ms);
         self.first_change_ms = changes.min();
+        self.last_change_ms = self.last_change_ms.max(next.last_change_ms);
         self.last_copy_ms = self.last_copy_ms.max(next.last_copy_ms);
         let starts = self.starts.into_iter().chain(next.starts);
         self.starts = starts.reduce(|left, right| [left[0].min(right[0]), left[1].max(right[1])]);
@@ -45,8 +49,10 @@ impl DocumentCopies {
     pub(super) fn advance(&mut self, batch: &Self) -> Option<Warning> {
         let latest_start = |copies: &Self| copies.starts.map(|[_, greatest]| greatest);
         let is_new = batch.last_copy_ms > self.last_copy_ms;
-        let resumes_after_change =
-            batch.first_change_ms > self.last_copy_ms && batch.first_change_ms < batch.last_copy_ms;
+        let changes = [batch.first_change_ms, batch.last_change_ms];
+        let is_between =
+            |change: &Option<i64>| *change > self.last_copy_ms && *change < batch.last_copy_ms;
+        let resumes_after_change = changes.iter().any(is_between);
         let continues =
             self.is_reported && !resumes_after_change && latest_start(batch) <= latest_start(self);
         self.extend(batch);
@@ -57,13 +63,14 @@ impl DocumentCopies {
             .starts
             .is_some_and(|[least, greatest]| least < greatest);
         let is_second = is_new && (follows_change || has_restarted);
-        let has_ended = batch.first_change_ms > self.last_copy_ms;
+        let has_ended = changes.iter().any(|change| *change > self.last_copy_ms);
         self.is_reported = (self.is_reported || is_second) && !has_ended;
 
         let cause = "a second snapshot of the collection does not report the documents that were deleted since the first";
         let remedy = "to remove them, drop the table with its history, and load it from that snapshot on; to keep them, \
             set source.on_resnapshot: upsert";
-        (is_second && !continues)
-            .then(|| Warning::new(WarningCode::SecondSnapshot, cause).with_remedy(remedy))
+        let warning = Warning::new(WarningCode::SecondSnapshot, cause).with_remedy(remedy);
+        let start = latest_start(batch).unwrap_or_default();
+        (is_second && !continues).then(|| warning.about(start.to_string()))
     }
 }

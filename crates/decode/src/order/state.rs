@@ -327,7 +327,9 @@ impl SourceState {
             }
             _ => "load a new table from it",
         };
-        Some(Warning::new(code, cause).with_remedy(remedy))
+        let load = serde_json::json!([reload, batch.full_load_ms, batch.segments]).to_string();
+        let subject = format!("{:016x}", xxhash_rust::xxh3::xxh3_64(load.as_bytes()));
+        Some(Warning::new(code, cause).with_remedy(remedy).about(subject))
     }
 
     fn span_with(&self, batch: &Observed) -> Option<Span> {
@@ -428,7 +430,11 @@ impl SourceState {
             table has duplicates";
         let remedy = "set `source.on_resnapshot: sync` to delete the rows that it lacks, or `upsert` to keep them";
         let warning = || Warning::new(snapshot_code(spec), cause).with_remedy(remedy);
-        Ok(is_undecided.then(|| warning().at(rows.at.to_string())))
+        Ok(is_undecided.then(|| {
+            warning()
+                .about(format!("{:?}", rows.snapshot.offset))
+                .at(rows.at.to_string())
+        }))
     }
 
     /// Notes complete snapshots; warns if the batch ends inside one.

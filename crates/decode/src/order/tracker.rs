@@ -55,6 +55,16 @@ pub struct Observed {
 }
 
 impl Observed {
+    /// What a resync keeps of its files: which full load of DMS they are, so that this load is no second one afterwards.
+    #[must_use]
+    pub fn into_loads(self) -> Self {
+        Self {
+            full_load_ms: self.full_load_ms,
+            segments: self.segments,
+            ..Self::default()
+        }
+    }
+
     /// Appends what the following events show.
     pub(crate) fn merge(&mut self, next: Self) {
         self.start = self.start.take().or(next.start);

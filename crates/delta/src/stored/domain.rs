@@ -64,8 +64,10 @@ named_enum! {
         Warnings = LastingWarnings::DOMAIN,
         /// The codes that were accepted before protocol 13.
         AcceptedCauses = "tidegate.warnings.accepted",
-        /// The pending stops, and the causes that are accepted.
+        /// The stops whose batches have not been committed, and whether each is accepted.
         Stops = "tidegate.stops",
+        /// The causes that stay accepted.
+        StandingCauses = "tidegate.stops.accepted",
         /// The fingerprint of `mask_secret`, and the state that protects hidden columns.
         Mask = "tidegate.mask",
         /// The file of erased keys' hashes, the start of the history, and the index runs that the last erasure kept.
@@ -110,7 +112,8 @@ impl Domain {
             Self::ViewObstacles   => (Restore::Rewound, Replace::Reset,     Branch::Updated,  Files::No,  Erase::Kept,    Values::No),
             Self::Warnings        => (Restore::Kept,    Replace::Reset,     Branch::Ignored,  Files::No,  Erase::Kept,    Values::No),
             Self::AcceptedCauses  => (Restore::Kept,    Replace::Reset,     Branch::Ignored,  Files::No,  Erase::Kept,    Values::No),
-            Self::Stops           => (Restore::Kept,    Replace::Reset,     Branch::Ignored,  Files::No,  Erase::Kept,    Values::No),
+            Self::Stops           => (Restore::Rewound, Replace::Reset,     Branch::Ignored,  Files::No,  Erase::Kept,    Values::No),
+            Self::StandingCauses  => (Restore::Kept,    Replace::Reset,     Branch::Ignored,  Files::No,  Erase::Kept,    Values::No),
             Self::Mask            => (Restore::Rewound, Replace::Enforced,  Branch::Updated,  Files::No,  Erase::Kept,    Values::Hashes),
             Self::Erasures        => (Restore::Kept,    Replace::Enforced,  Branch::Updated,  Files::Yes, Erase::Updated, Values::No),
             Self::ErasureChanges  => (Restore::Kept,    Replace::Enforced,  Branch::Updated,  Files::No,  Erase::Emptied, Values::Sequences),

@@ -132,7 +132,7 @@ async fn clean_table(
     } else {
         let notes = StopNotes::new(host.sink.tables(), table);
         notes
-            .acknowledge(&[], AcceptanceTerm::Pending)
+            .acknowledge(&[], AcceptanceTerm::Nothing)
             .await?
             .warnings
     };

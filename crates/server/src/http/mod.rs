@@ -124,6 +124,9 @@ impl Site {
 #[serde(deny_unknown_fields)]
 struct Acknowledgement {
     codes: Vec<String>,
+    /// Whether a table also accepts its stops with those codes. Dismissing a warning must not do that.
+    #[serde(default)]
+    accepts: bool,
 }
 
 /// The query string of the routes about one table. Handlers get it from the gate, which has authorized it.

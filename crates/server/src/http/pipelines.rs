@@ -96,7 +96,7 @@ pub(super) async fn resume(
 pub(super) async fn acknowledge(
     State(site): State<Arc<Site>>,
     Extension(query): Extension<PipelineQuery>,
-    Json(Acknowledgement { codes }): Json<Acknowledgement>,
+    Json(Acknowledgement { codes, .. }): Json<Acknowledgement>,
 ) -> Reply {
     let warnings = site.monitor()?.acknowledge(&query.pipeline, &codes).await?;
     Ok(Json(json!({"warnings": warnings})))

@@ -143,13 +143,18 @@ pub(super) async fn history(
 pub(super) async fn acknowledge(
     State(site): State<Arc<Site>>,
     Extension(query): Extension<TableQuery>,
-    Json(Acknowledgement { codes }): Json<Acknowledgement>,
+    Json(Acknowledgement { codes, accepts }): Json<Acknowledgement>,
 ) -> Reply {
     let serving = site.serving()?;
     let embedded = Arc::clone(&serving.embedded);
     let work = async move {
         let notes = StopNotes::new(&embedded, &query.table);
-        notes.acknowledge(&codes, AcceptanceTerm::Pending).await
+        let term = if accepts {
+            AcceptanceTerm::Pending
+        } else {
+            AcceptanceTerm::Nothing
+        };
+        notes.acknowledge(&codes, term).await
     };
     let done = serving.threads.run(work).await?;
     Ok(Json(

@@ -309,7 +309,11 @@ impl Session {
             let remedy = "to keep them apart, set `merge: true` and load the table again under a new name; if their keys \
                  never collide, set `merge: false`";
             let warning = Warning::new(WarningCode::SecondSource, cause).with_remedy(remedy);
-            let warnings = Vec::from_iter(sources.iter().map(|name| warning.clone().at(name)));
+            let warnings = Vec::from_iter(
+                sources
+                    .iter()
+                    .map(|name| warning.clone().about(name).at(name)),
+            );
             self.stops().check(table, &warnings).await?;
             self.warn(Some(table), warning).await?;
             self.reread(table).await?;

@@ -20,6 +20,8 @@ pub struct TableAcknowledgement {
     pub warnings: Vec<LastingWarning>,
     /// Those of its codes that no longer stop a batch.
     pub accepted_codes: Vec<String>,
+    /// Those of them that never stop the table again.
+    pub always_codes: Vec<String>,
 }
 
 /// The stops and acceptances of a version, in a cluster with this active protocol.
@@ -27,7 +29,7 @@ pub struct TableAcknowledgement {
 /// # Errors
 /// `CORRUPT`.
 pub fn stop_record(snapshot: &TableSnapshot, protocol: u32) -> Result<StopRecord> {
-    let record: StopRecord = snapshot.domain(Domain::Stops)?;
+    let record = stored_record(snapshot)?;
     let earlier = snapshot.domain(Domain::AcceptedCauses)?;
     Ok(record.with_earlier(earlier, !Feature::STOP_RECORDS.is_in(protocol)))
 }
@@ -46,35 +48,49 @@ impl BatchRequest {
     }
 }
 
-/// The action that stores an edit of a record, unless it changes nothing.
-fn edited(mut record: StopRecord, edit: impl FnOnce(&mut StopRecord)) -> Result<Option<Action>> {
-    let before = record.clone();
-    edit(&mut record);
-    if record == before {
-        return Ok(None);
-    }
-    DomainMetadata::of(Domain::Stops, &record).map(|domain| Some(Action::Domain(domain)))
+fn stored_record(snapshot: &TableSnapshot) -> Result<StopRecord> {
+    Ok(StopRecord {
+        standing: snapshot.domain(Domain::StandingCauses)?,
+        pending: snapshot.domain(Domain::Stops)?,
+    })
 }
 
-/// The action with which a batch ends its own stops, and uses up their acceptances.
-pub(crate) fn of_batch(snapshot: &TableSnapshot, request: &BatchRequest) -> Result<Option<Action>> {
+/// The actions that store what an edit changes in a record.
+fn edited(before: &StopRecord, edit: impl FnOnce(&mut StopRecord)) -> Result<Vec<Action>> {
+    let mut after = before.clone();
+    edit(&mut after);
+    let mut domains = Vec::new();
+    if after.standing != before.standing {
+        domains.push(DomainMetadata::of(Domain::StandingCauses, &after.standing)?);
+    }
+    if after.pending != before.pending {
+        domains.push(DomainMetadata::of(Domain::Stops, &after.pending)?);
+    }
+    Ok(domains.into_iter().map(Action::Domain).collect())
+}
+
+/// The actions with which a batch ends its own stops, and uses up their acceptances. A statement's edit has no stops.
+pub(crate) fn of_batch(snapshot: &TableSnapshot, request: &BatchRequest) -> Result<Vec<Action>> {
+    if request.editor.is_some() {
+        return Ok(Vec::new());
+    }
     let is_resync = request
         .snapshot
         .as_ref()
         .is_some_and(|own| own.scope.is_none());
-    edited(snapshot.domain(Domain::Stops)?, |record| {
+    edited(&stored_record(snapshot)?, |record| {
         record.follow_commit(&request.owner(), is_resync);
     })
 }
 
 /// Accepts codes as the nodes before protocol 13 do: for the whole table, and for every occurrence.
-fn accept_as_earlier(snapshot: &TableSnapshot, codes: &[String]) -> Result<Option<Action>> {
+fn accept_as_earlier(snapshot: &TableSnapshot, codes: &[String]) -> Result<Vec<Action>> {
     let mut accepted: BTreeSet<String> = snapshot.domain(Domain::AcceptedCauses)?;
     if codes.iter().all(|code| accepted.contains(code)) {
-        return Ok(None);
+        return Ok(Vec::new());
     }
     accepted.extend(codes.iter().cloned());
-    DomainMetadata::of(Domain::AcceptedCauses, &accepted).map(|domain| Some(Action::Domain(domain)))
+    DomainMetadata::of(Domain::AcceptedCauses, &accepted).map(|domain| vec![Action::Domain(domain)])
 }
 
 impl TableNotes {
@@ -93,8 +109,8 @@ impl TableNotes {
                 return Ok(());
             }
             let note = |snapshot: &TableSnapshot, _: &mut LastingWarnings| {
-                let record = snapshot.domain(Domain::Stops)?;
-                Ok((edited(record, |record| record.note(owner, error))?, ()))
+                let record = stored_record(snapshot)?;
+                Ok((edited(&record, |record| record.note(owner, error))?, ()))
             };
             self.edit_notes(name, "STOP", note).await.map(drop)
         })
@@ -118,24 +134,26 @@ impl TableNotes {
             let mut causes = Vec::from_iter(codes.iter().map(|code| code.to_ascii_uppercase()));
             causes
                 .retain(|code| WarningCode::from_name(code).is_some_and(WarningCode::stops_table));
+            causes.retain(|_| term != AcceptanceTerm::Nothing);
 
             let edit = |snapshot: &TableSnapshot, stored: &mut LastingWarnings| {
-                let warnings = stored.acknowledge(codes);
-                let mut accepted_codes = causes.clone();
-                let action = if Feature::STOP_RECORDS.is_in(protocol) {
-                    let has_warned =
-                        |code: &str| warnings.iter().any(|own| own.warning.code == code);
-                    edited(stop_record(snapshot, protocol)?, |record| {
-                        accepted_codes.retain(|code| record.accept(code, term, has_warned(code)));
-                    })?
-                } else {
-                    accept_as_earlier(snapshot, &causes)?
+                let mut done = TableAcknowledgement {
+                    warnings: stored.acknowledge(codes),
+                    accepted_codes: causes.clone(),
+                    always_codes: causes.clone(),
                 };
-                let done = TableAcknowledgement {
-                    warnings,
-                    accepted_codes,
-                };
-                Ok((action, done))
+                if !Feature::STOP_RECORDS.is_in(protocol) {
+                    return Ok((accept_as_earlier(snapshot, &causes)?, done));
+                }
+                let has_warned =
+                    |code: &str| done.warnings.iter().any(|own| own.warning.code == code);
+                let actions = edited(&stop_record(snapshot, protocol)?, |record| {
+                    done.accepted_codes
+                        .retain(|code| record.accept(code, term, has_warned(code)));
+                    done.always_codes
+                        .retain(|code| record.is_always_accepted(code));
+                })?;
+                Ok((actions, done))
             };
             Ok(self.edit_notes(name, "ACKNOWLEDGE WARNINGS", edit).await?.1)
         })

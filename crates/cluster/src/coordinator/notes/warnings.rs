@@ -125,7 +125,7 @@ impl TableNotes {
             let obstacles = edit(snapshot, warnings)?;
             let is_new = obstacles != snapshot.domain::<Obstacles>(Domain::ViewObstacles)?;
             let action = Action::Domain(DomainMetadata::of(Domain::ViewObstacles, &obstacles)?);
-            Ok((is_new.then_some(action), ()))
+            Ok((Vec::from_iter(is_new.then_some(action)), ()))
         };
         Box::pin(async move { self.edit_notes(name, "VIEW STATE", actions).await.map(drop) })
     }
@@ -137,16 +137,16 @@ impl TableNotes {
         edit: impl Fn(&mut LastingWarnings) -> T,
     ) -> Result<(TableVersion, T)> {
         let only_warnings =
-            |_: &TableSnapshot, warnings: &mut LastingWarnings| Ok((None, edit(warnings)));
+            |_: &TableSnapshot, warnings: &mut LastingWarnings| Ok((Vec::new(), edit(warnings)));
         self.edit_notes(name, operation, only_warnings).await
     }
 
-    /// `edit` may return another action for the same commit.
+    /// `edit` may return other actions for the same commit.
     pub(super) async fn edit_notes<T>(
         &self,
         name: &str,
         operation: &'static str,
-        edit: impl Fn(&TableSnapshot, &mut LastingWarnings) -> Result<(Option<Action>, T)>,
+        edit: impl Fn(&TableSnapshot, &mut LastingWarnings) -> Result<(Vec<Action>, T)>,
     ) -> Result<(TableVersion, T)> {
         let (id, _) = self.cluster.table_named(name).await?;
         let one_try = || self.try_edit_notes(&id, name, operation, &edit);
@@ -159,13 +159,12 @@ impl TableNotes {
         id: &TableId,
         name: &str,
         operation: &'static str,
-        edit: &impl Fn(&TableSnapshot, &mut LastingWarnings) -> Result<(Option<Action>, T)>,
+        edit: &impl Fn(&TableSnapshot, &mut LastingWarnings) -> Result<(Vec<Action>, T)>,
     ) -> Result<Option<(TableVersion, T)>> {
         let (table, snapshot) = self.reconciler.writable_head(id, name).await?;
         let before: LastingWarnings = snapshot.domain(Domain::Warnings)?;
         let mut after = before.clone();
-        let (other, outcome) = edit(&snapshot, &mut after)?;
-        let mut actions = Vec::from_iter(other);
+        let (mut actions, outcome) = edit(&snapshot, &mut after)?;
         if after != before {
             actions.push(store(&after)?);
         }

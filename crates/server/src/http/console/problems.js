@@ -80,7 +80,7 @@ function continueButton({ message, hint, remedy, pipeline }, session) {
     const effect = "Its rows can then differ from their source. This accepts only what the message names.";
     const done = pipeline ? `${table} continues with its next attempt.` : `Submit the batch for ${table} again.`;
     const question = `Continue ${table} despite this?\n\n${message}\n\n${effect}\n\nHint: ${hint}`;
-    return action("Accept and continue", "table/acknowledge", { table }, { codes: [code] }, { question, done });
+    return action("Accept and continue", "table/acknowledge", { table }, { codes: [code], accepts: true }, { question, done });
   }
 
   if (remedy?.action !== "recopy" || source || !session.is_admin) return null;

@@ -155,6 +155,7 @@ impl TableApi {
         Ok(Response::new(v1::AcknowledgeTableWarningsResponse {
             warnings: convert_warnings(done.warnings),
             accepted_codes: done.accepted_codes,
+            always_codes: done.always_codes,
         }))
     }
 
