@@ -22,10 +22,10 @@ def test_valid_settings_pass(check):
 
 
 @pytest.mark.core
-def test_an_unknown_setting_is_refused(check):
-    [finding] = check("cluster: {gone_after: 30s}")
+def test_an_unknown_variable_of_tls_is_refused(check):
+    [finding] = check("listen: 127.0.0.1:7420", TIDEGATE_TLS_CLIENT_AUTHORITY="ca.crt")
     assert finding["effect"] == "refuses"
-    assert "gone_after" in finding["message"]
+    assert "TIDEGATE_TLS_CLIENT_AUTHORITY" in finding["message"]
 
 
 def test_an_ignored_variable_is_named(check):
