@@ -170,6 +170,11 @@ class Cluster:
 
         self.eventually(lambda: all(map(is_ready, range(len(self.nodes)))))
 
+    def upgrade(self):
+        """Activates the latest protocol, and returns it. A new leader refuses until every worker has reported to it."""
+        command = ("cluster", "upgrade", "-o", "json")
+        return json.loads(self.eventually(lambda: self.nodes[0].run(*command, code=None).stdout))["protocol"]
+
 
 @pytest.fixture(scope="session")
 def repo():

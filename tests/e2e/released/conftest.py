@@ -22,8 +22,7 @@ def upgrade(request, cli, start_cluster):
         cluster = start_cluster(voters=1, roles={0: "meta,coordinator"}, env=env, lake="node0/lake")
         cluster.start_worker("worker", lake="node0/lake")
         cluster.wait(workers=1)
-        [node] = cluster.nodes
-        assert node.json("cluster", "upgrade")["protocol"] == cluster.status()["nodes"][0]["protocol"]
-        return node
+        assert cluster.upgrade() == cluster.status()["nodes"][0]["protocol"]
+        return cluster.nodes[0]
 
     return run

@@ -168,7 +168,8 @@ def test_cluster_starts_and_continues(released, serve, eventually):
 
     status = eventually(complete)
     eventually(lambda: node.json("cluster", "status")["protocol"] == 12)
-    assert node.json("cluster", "upgrade") == {"previous_protocol": 12, "protocol": 13}
+    eventually(lambda: node.run("cluster", "upgrade", code=None).returncode == 0)
+    assert node.json("cluster", "status")["protocol"] == 13
     check("cluster: id", status["cluster_id"])
     check("cluster: members", sorted(n["node_id"] for n in status["nodes"]))
     for service in ("Table", "Batch", "Cluster", "Maintenance"):

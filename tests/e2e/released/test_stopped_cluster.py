@@ -23,7 +23,7 @@ def test_tables_views_pipelines_and_jobs_continue(cli, start_cluster, eventually
     node = cluster.nodes[0]
     cluster.start_compute("compute")
     cluster.wait(workers=4)
-    assert node.json("cluster", "upgrade") == {"previous_protocol": 12, "protocol": 13}
+    assert (cluster.status()["protocol"], cluster.upgrade()) == (12, 13)
     assert [(job["kind"], job["state"]) for job in node.json("job", "list")] == [("verify", "succeeded")]
     assert node.apply("orders", "2.csv", "--batch-id", "b2")["version"] == 2
 

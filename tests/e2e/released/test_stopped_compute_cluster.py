@@ -50,7 +50,7 @@ def test_the_whole_upgrade_keeps_members_tables_and_stops(cli, start_cluster):
     assert cluster.compute_nodes() == {compute.endpoint: COMPUTE_ID}
 
     node = cluster.nodes[0]
-    assert node.json("cluster", "upgrade") == {"previous_protocol": 12, "protocol": 13}
+    assert (cluster.status()["protocol"], cluster.upgrade()) == (12, 13)
     assert_batches_and_views_continue(node)
     assert_the_table_stays_halted(node)
     assert_only_the_cause_that_describes_the_source_stays_accepted(node)
