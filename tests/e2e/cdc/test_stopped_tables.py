@@ -20,7 +20,7 @@ def ids(cli):
 def test_only_its_own_code_lets_a_stopped_table_continue(cli):
     cli.create(DEBEZIUM | dict(on_invalid="quarantine"))
     cli.apply("t", [row(1, id=1)])
-    events = [ddl(2, "DROP PARTITION p0"), row(3, id=2)]
+    events = cli.write("events.jsonl", [ddl(2, "DROP PARTITION p0"), row(3, id=2)])
     assert "error[TABLE_WOULD_DIFFER]" in stopped(cli, events, "ROWS_REMAIN")
     cli.run("table", "acknowledge", "t")
     accept(cli, "KEY_EXTENDED")
@@ -32,7 +32,7 @@ def test_only_its_own_code_lets_a_stopped_table_continue(cli):
 def test_a_node_stops_a_table_and_accepts_the_cause(serve):
     node = serve()
     node.create(DEBEZIUM)
-    events = [row(1, id=1), ddl(2, "TRUNCATE PARTITION p0")]
+    events = node.write("events.jsonl", [row(1, id=1), ddl(2, "TRUNCATE PARTITION p0")])
     stopped(node, events, "ROWS_REMAIN")
     accept(node, "ROWS_REMAIN")
     assert (warnings(node.apply("t", events)), ids(node)) == (["ROWS_REMAIN"], [1])
@@ -125,7 +125,7 @@ def test_a_second_source_table_stops_the_table_until_it_is_listed(cli, table):
     cli.create(spec(source=dict(table=table)))
     cli.apply("t", [mysql("c", 1, "live", 10)])
     events = [mysql("c", 1, "archived", 20, db="archive")]
-    assert "archive.t follow those of shop.t" in stopped(cli, events, "SECOND_SOURCE")
+    assert "archive.t: its events follow those of shop.t" in stopped(cli, events, "SECOND_SOURCE")
     alter(cli, "-f", cli.write("both.json", json.dumps(spec(source=dict(table=["shop.t", "archive.t"])))))
     assert (warnings(cli.apply("t", events)), values(cli)) == ([], {1: "archived"})
 
