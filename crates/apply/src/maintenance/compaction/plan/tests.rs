@@ -54,7 +54,12 @@ fn snapshot_with(files: Vec<AddFile>, index: &IndexManifest) -> TableSnapshot {
     let head = br#"{"protocol":{"minReaderVersion":1,"minWriterVersion":2}}
 {"metaData":{"id":"t","schemaString":"{\"type\":\"struct\",\"fields\":[]}"}}"#;
     let mut actions = parse_commit("0", head).unwrap();
-    actions.extend(files.into_iter().map(Action::Add));
+    // A file without this tag is from an earlier release, and is always rewritten.
+    for mut file in files {
+        let tag = (tags::COLUMN_INDEX.to_owned(), Some("false".to_owned()));
+        file.tags.get_or_insert_default().extend([tag]);
+        actions.push(Action::Add(file));
+    }
     let index = DomainMetadata::of(progress::INDEX, index).unwrap();
     actions.push(Action::Domain(index));
     let first = TableSnapshot::first(&actions).unwrap();
