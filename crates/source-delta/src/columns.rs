@@ -164,6 +164,7 @@ async fn check_converted(
 ) -> Result<()> {
     let message = "the source converted this column's numbers without feed rows, so old and new rows can write one number \
                    differently";
+    let mut warnings = Vec::new();
     for name in columns {
         let code = match target_column(stored, name) {
             Some(own) if own.type_name == "string" && stored.spec.keys.contains(&own.name) => {
@@ -175,9 +176,9 @@ async fn check_converted(
         let warning = Warning::new(code, message)
             .with_remedy(crate::restore::RELOAD)
             .in_column(name);
-        session.stop_or_warn(table, warning).await?;
+        warnings.push(warning);
     }
-    Ok(())
+    crate::restore::stop_or_warn(session, table, warnings).await
 }
 
 /// The rows that the version removes arrive in its new types, in which a key may name another row.

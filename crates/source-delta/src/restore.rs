@@ -24,6 +24,22 @@ use crate::origin::{KeyScan, Origin};
 /// The remedy for values that the source has changed without feed rows.
 pub(crate) const RELOAD: &str = "drop the table to reload it, which discards its history and the rows that the source no longer has";
 
+/// Reports one change of several columns as one stop, so that one acknowledgement accepts it.
+pub(crate) async fn stop_or_warn(
+    session: &mut Session,
+    table: &str,
+    warnings: Vec<Warning>,
+) -> Result<()> {
+    if warnings.is_empty() {
+        return Ok(());
+    }
+    session.stops().check(table, &warnings).await?;
+    for warning in warnings {
+        session.warn(Some(table), warning).await?;
+    }
+    Ok(())
+}
+
 /// Whether a table must read all rows again for these changes. If it cannot, it stops.
 pub(crate) async fn needs_reread(
     session: &mut Session,
@@ -51,21 +67,12 @@ pub(crate) async fn needs_reread(
     };
     let message = "the source renamed or dropped a nested field, exchanged names or restored a version, which changes \
                    values without feed rows";
-    for name in changes
-        .restored
-        .iter()
-        .chain(&changes.stale)
+    let names = changes.restored.iter().chain(&changes.stale);
+    let warning = Warning::new(code, message).with_remedy(RELOAD);
+    let warnings = names
         .filter(is_stored)
-    {
-        session
-            .stop_or_warn(
-                table,
-                Warning::new(code, message)
-                    .with_remedy(RELOAD)
-                    .in_column(name),
-            )
-            .await?;
-    }
+        .map(|name| warning.clone().in_column(name));
+    stop_or_warn(session, table, warnings.collect()).await?;
     Ok(false)
 }
 
