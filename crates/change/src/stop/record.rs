@@ -35,7 +35,7 @@ pub enum BatchOwner {
     Pipeline(String),
     /// Another source of numbered batches, such as a Spark query.
     Source(String),
-    /// Whoever submits content with this tag.
+    /// Any caller that submits content with this tag.
     Content(u16),
 }
 
@@ -155,7 +155,7 @@ impl StopRecord {
     pub fn accepted_for(&self, owner: &BatchOwner) -> AcceptedCauses {
         let causes = |phase| {
             let stops = self.pending.stops.iter();
-            let stops = stops.filter(move |own| own.owner == *owner && own.phase == phase);
+            let stops = stops.filter(move |stop| stop.owner == *owner && stop.phase == phase);
             stops.flat_map(PendingStop::causes)
         };
         let standing = self.standing.subjects.iter().cloned();
@@ -206,10 +206,10 @@ impl StopRecord {
             .stops
             .iter_mut()
             .rev()
-            .filter(|own| own.code() == code);
+            .filter(|stop| stop.code() == code);
         let stops = stops
             .enumerate()
-            .filter(|(age, own)| *age == 0 || !own.is_passed);
+            .filter(|(age, stop)| *age == 0 || !stop.is_passed);
         let mut has_stopped = false;
         for (_, stop) in stops {
             has_stopped = true;
@@ -356,7 +356,8 @@ mod tests {
 
     #[test]
     fn an_unused_acceptance_ends_with_the_next_commit_of_its_pipeline() {
-        let (mut record, owner) = (StopRecord::default(), BatchOwner::Pipeline("p".into()));
+        let mut record = StopRecord::default();
+        let owner = BatchOwner::Pipeline("p".into());
         submit(&mut record, &owner, &[dropped()]);
         accept(&mut record, "ROWS_REMAIN");
         assert!(submit(&mut record, &owner, &[]));
@@ -365,7 +366,8 @@ mod tests {
 
     #[test]
     fn an_acceptance_does_not_cover_an_event_that_joins_the_batch_later() {
-        let (mut record, owner) = (StopRecord::default(), BatchOwner::Pipeline("p".into()));
+        let mut record = StopRecord::default();
+        let owner = BatchOwner::Pipeline("p".into());
         let events = [dropped().about("first"), dropped().about("second")];
         submit(&mut record, &owner, &events[..1]);
         accept(&mut record, "ROWS_REMAIN");
@@ -395,7 +397,8 @@ mod tests {
 
     #[test]
     fn a_batch_with_two_causes_passes_once_both_are_accepted() {
-        let (mut record, warnings) = (StopRecord::default(), [dropped(), null_in("a")]);
+        let mut record = StopRecord::default();
+        let warnings = [dropped(), null_in("a")];
         for code in ["ROWS_REMAIN", "NULL_AS_TEXT"] {
             assert!(!submit(&mut record, &FIRST, &warnings));
             assert_eq!(record.shown(Vec::new()).len(), 1);

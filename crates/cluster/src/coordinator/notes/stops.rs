@@ -77,13 +77,13 @@ pub(crate) fn of_batch(snapshot: &TableSnapshot, request: &BatchRequest) -> Resu
     let is_resync = request
         .snapshot
         .as_ref()
-        .is_some_and(|own| own.scope.is_none());
+        .is_some_and(|dump| dump.scope.is_none());
     edited(&stored_record(snapshot)?, |record| {
         record.follow_commit(&request.owner(), is_resync);
     })
 }
 
-/// Accepts codes as the nodes before protocol 13 do: for the whole table, and for every occurrence.
+/// Accepts codes for the whole table and for every occurrence, which is the rule before protocol 13.
 fn accept_as_earlier(snapshot: &TableSnapshot, codes: &[String]) -> Result<Vec<Action>> {
     let mut accepted: BTreeSet<String> = snapshot.domain(Domain::AcceptedCauses)?;
     if codes.iter().all(|code| accepted.contains(code)) {
@@ -145,8 +145,11 @@ impl TableNotes {
                 if !Feature::STOP_RECORDS.is_in(protocol) {
                     return Ok((accept_as_earlier(snapshot, &causes)?, done));
                 }
-                let has_warned =
-                    |code: &str| done.warnings.iter().any(|own| own.warning.code == code);
+                let has_warned = |code: &str| {
+                    done.warnings
+                        .iter()
+                        .any(|lasting| lasting.warning.code == code)
+                };
                 let actions = edited(&stop_record(snapshot, protocol)?, |record| {
                     done.accepted_codes
                         .retain(|code| record.accept(code, term, has_warned(code)));
