@@ -1,16 +1,19 @@
 //! What a worker is given and what it gives back: one batch on one table, as data.
 
 use std::collections::BTreeMap;
+use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::UNIX_EPOCH;
 
 use bytes::Bytes;
 use serde_json::Value;
+use tidegate_change::file_trace::{FileTrace, directories_above};
 use tidegate_change::source::InputOrder;
 use tidegate_change::spec::ResolvedSpec;
 use tidegate_change::temp_rows::HeldRows;
 use tidegate_change::{AttemptId, Code, Counters, Digest, Error, Result, Warning};
+use tidegate_decode::Input;
 use tidegate_delta::actions::Action;
 use tidegate_delta::{TableRoot, TableSnapshot};
 use tidegate_index::OpenIndexes;
@@ -79,6 +82,32 @@ impl FileStamp {
     }
 }
 
+/// What a ledger of files has decided about a source.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[serde(default)]
+pub struct FileAdmission {
+    /// The uncompressed bytes at its start whose records were applied before, and are left out.
+    pub applied_bytes: u64,
+    /// Tells its records from those of other files with its name, in an append table (R-K7).
+    pub tag: Option<u64>,
+    /// Whether an earlier version had its tag. If it contains all stored rows of that version, it adds only the others.
+    pub shares_tag: bool,
+    /// Whether it stops the table if it does not contain them. Otherwise it is then added whole.
+    pub is_revision: bool,
+    /// Whether it may repeat records of another file, so that erased records are recognized by their values.
+    pub is_repeat: bool,
+    /// Its place among the files of a query's input.
+    pub number: u32,
+}
+
+impl FileAdmission {
+    /// Whether no ledger has decided anything.
+    #[must_use]
+    pub fn is_default(&self) -> bool {
+        *self == Self::default()
+    }
+}
+
 /// One source file of a batch.
 #[derive(Clone, Debug)]
 pub struct SourceFile {
@@ -94,6 +123,10 @@ pub struct SourceFile {
     pub origin: Option<PathBuf>,
     /// For a pipeline's input: when it was written to the source. An erasure since then drops its keys' events.
     pub written_ms: Option<i64>,
+    /// Where it came from. None for input without a path, which enters no ledger.
+    pub trace: Option<FileTrace>,
+    /// Which of its records are applied, and how.
+    pub admission: FileAdmission,
 }
 
 impl SourceFile {
@@ -113,6 +146,28 @@ impl SourceFile {
         self.partition_path()
             .map(|path| tidegate_decode::partitions_above(&self.name, path))
             .unwrap_or_default()
+    }
+
+    /// The `column=value` and dated directories above its name, outermost first.
+    #[must_use]
+    pub fn directories_above(&self) -> Vec<&str> {
+        let path = self.partition_path();
+        path.map(|path| directories_above(&self.name, path))
+            .unwrap_or_default()
+    }
+
+    /// Opens it at its first byte, which downloads it if it is an object.
+    ///
+    /// # Errors
+    /// Failures of the disk or the store.
+    pub fn open(&self) -> Result<Input> {
+        let open = |path: &Path| File::open(path).map_err(|e| Error::io(&self.name, e));
+        Ok(match &self.input {
+            SourceInput::Object(object) => Input::File(open(&object.fetch()?)?),
+            SourceInput::Rows(rows) => Input::Bytes(rows.to_stream()?.into()),
+            SourceInput::Bytes(bytes) => Input::Bytes(bytes.clone()),
+            SourceInput::Path(path) | SourceInput::Shared(path) => Input::File(open(path)?),
+        })
     }
 
     /// Refuses a file that is not, or no longer, the one that was submitted: another node may have its own under
@@ -183,6 +238,8 @@ pub struct Work {
     pub accepted: tidegate_change::AcceptedCauses,
     /// What the order of its events means.
     pub input_order: InputOrder,
+    /// Whether every node can store the order of rows and check ties, which protocol 13 added.
+    pub keeps_order: bool,
     /// Memory and temporary space; a worker on another machine puts its own in their place.
     pub limits: Limits,
     /// Indexes that this node has open.
@@ -245,7 +302,7 @@ pub struct Manifest {
     pub must_wait: bool,
     /// A digest of the columns that the events set. Batches with the same one can be replayed together.
     pub shape: Option<u64>,
-    /// The order by which its ties were broken, if any.
+    /// The order by which its ties were broken or its rows numbered, if any.
     pub input_order: Option<InputOrder>,
     /// The first file number of the coordinator that the attempt has not used.
     pub next_file: u32,
@@ -278,6 +335,8 @@ mod tests {
             format: None,
             origin: None,
             written_ms: None,
+            trace: None,
+            admission: FileAdmission::default(),
         };
         source.require_unchanged().unwrap();
         std::fs::write(&path, "{} {}").unwrap();

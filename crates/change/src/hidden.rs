@@ -25,6 +25,9 @@ pub const EVERY_SCHEMA: i32 = i32::MAX;
 pub const DELETES: &str = "__tidegate_deletes";
 /// Append tables only: the key that tells rows apart, see [`crate::position`]; never NULL (R-K7).
 pub const POSITION: &str = "__tidegate_position";
+/// Append tables, and the rows of a query: a number that rises in the source's order. Equal or NULL numbers mean no
+/// order (R-T7).
+pub const ORDER: &str = "__tidegate_order";
 /// In hidden state files: when the tombstone's deciding delete arrived, ms since the epoch (R-G2).
 pub const ARRIVED: &str = "__tidegate_arrived";
 /// SCD 2: the record's slot among those of its key; 0 for the latest, see [`crate::history`].

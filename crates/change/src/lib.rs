@@ -27,6 +27,7 @@ mod consistency;
 pub mod ddl_tokens;
 pub mod digits;
 mod error;
+pub mod file_trace;
 pub mod hidden;
 pub mod history;
 pub mod json;

@@ -1,6 +1,6 @@
 //! Deliberate bugs, by which the property tests are tested themselves.
 //!
-//! Always off, and compiled to nothing, unless the feature `mutants` is on; only the tests of `simulation`
+//! Always off, and compiled to nothing, unless the feature `mutants` is on; only the builds of tests
 //! turn it on. A bug is one line at the place that it spoils: `is_on(Mutant::…)`.
 
 /// A deliberate bug. Each breaks one rule where an implementation would plausibly do so.
@@ -67,9 +67,52 @@ pub enum Mutant {
     FilesUnchecked,
     /// Rebase: the marks in a commit keep the version that it did not get.
     MarksKeepVersion,
+    /// Files: a file that was applied is applied again.
+    AppliesTwice,
+    /// Files: a file is skipped although its path has had other content since.
+    SkipsReverted,
+    /// Files: a file that has grown is applied whole.
+    IgnoresGrowth,
+    /// Files: a corrected file is appended.
+    AppendsCorrection,
+    /// Files: a renamed file is new.
+    IgnoresRenames,
+    /// Files: a day that was exported again is appended.
+    AppendsExportAgain,
+    /// Files: dated directories do not tell files apart.
+    IgnoresDates,
+    /// Files: a file is skipped although its rows were deleted.
+    IgnoresDeletes,
+    /// Files: a file is skipped although its table was emptied.
+    IgnoresEmptying,
+    /// Files: a corrected file brings an erased record back.
+    RevivesErased,
+    /// Files: a single run succeeds although a file waits.
+    LeavesFileWaiting,
+    /// Order: a query's rows keep the order of files, but not that of records.
+    ForgetsRecordOrder,
+    /// Order: an append table stores no order.
+    StoresNoOrder,
 }
 
 impl Mutant {
+    /// Those that lifecycles find. These run the binary, which takes a name from `TIDEGATE_TEST_MUTANT`.
+    pub const OF_LIFECYCLES: [Self; 13] = [
+        Self::AppliesTwice,
+        Self::SkipsReverted,
+        Self::IgnoresGrowth,
+        Self::AppendsCorrection,
+        Self::IgnoresRenames,
+        Self::AppendsExportAgain,
+        Self::IgnoresDates,
+        Self::IgnoresDeletes,
+        Self::IgnoresEmptying,
+        Self::RevivesErased,
+        Self::LeavesFileWaiting,
+        Self::ForgetsRecordOrder,
+        Self::StoresNoOrder,
+    ];
+
     /// Those of merge, apply and index.
     pub const OF_BATCHES: [Self; 15] = [
         Self::DeleteWinsTie,
@@ -118,7 +161,12 @@ pub const fn is_on(_: Mutant) -> bool {
 }
 
 #[cfg(feature = "mutants")]
-static ON: std::sync::atomic::AtomicU8 = std::sync::atomic::AtomicU8::new(0);
+static ON: std::sync::LazyLock<std::sync::atomic::AtomicU8> = std::sync::LazyLock::new(|| {
+    let name = std::env::var("TIDEGATE_TEST_MUTANT").unwrap_or_default();
+    let mut mutants = Mutant::OF_LIFECYCLES.into_iter();
+    let named = mutants.find(|mutant| format!("{mutant:?}") == name);
+    named.map_or(0, |mutant| mutant as u8).into()
+});
 
 /// Whether a bug is on.
 #[cfg(feature = "mutants")]

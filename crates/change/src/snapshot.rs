@@ -30,6 +30,9 @@ pub struct Snapshot {
     /// Whether it replaces an earlier snapshot of its version and scope, as a pipeline's corrected export does (R-P9).
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_correction: bool,
+    /// Whether another scope may have a later version. Only a pipeline knows the latest version of each scope.
+    #[serde(skip)]
+    pub may_lag: bool,
 }
 
 impl Snapshot {

@@ -1,11 +1,11 @@
 //! What decoding yields: the events of a source, in the table's column names and declared types, not
 //! yet classified by the spec's expressions.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
-use arrow::array::{ArrayRef, RecordBatch, StructArray};
+use arrow::array::{ArrayRef, Int64Array, RecordBatch, StructArray};
 use arrow::buffer::BooleanBuffer;
 
 use crate::spec::OnInvalid;
@@ -41,13 +41,46 @@ pub enum InputOrder {
     /// The events follow those of earlier batches, and each other.
     #[default]
     Ordered,
-    /// The events follow those of earlier batches, but have no order among themselves, like the rows of a query.
+    /// The events follow those of earlier batches, but have no order among themselves, like the rows from Spark.
     Unordered,
+    /// The events follow those of earlier batches, and are ordered by [`Origin::numbers`]. Equal or NULL numbers mean no
+    /// order. This is the result of a query whose input had an order.
+    Numbered,
     /// The events follow each other, but may precede any event that the table has, like replayed rejects.
     Overtaken,
     /// The events were derived from existing rows, and have no order. Their files have the table's stored columns,
     /// [`SEED_SEQUENCE`] and [`SEED_DELETES`], whatever the table's format and conditions are.
     Seed,
+}
+
+/// How far the order of a batch can be trusted to break its ties.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub struct TieChecks {
+    /// A tie that [`InputOrder::Numbered`] leaves open fails the batch if it decides a visible row (R-T7).
+    pub refuses_unordered: bool,
+    /// A delete with the sequence of its row but other values is reported in [`OldImages`] (R-T8).
+    pub judges_deletes: bool,
+    /// The sequences have lost digits that may contradict the order, so only a delete of its row is no tie.
+    pub is_truncated: bool,
+    /// The events with the lowest rank are a full load, and lose their ties with stored events (R-T7).
+    pub has_load: bool,
+}
+
+/// What a batch has shown about deletes that have the sequence of their row, but other values (R-T8).
+#[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub struct OldImages {
+    /// Whether one of them equals the row that its upsert replaced. The source then sends old images.
+    pub is_proven: bool,
+    /// The columns in which the others differ from their rows.
+    pub doubted_columns: BTreeSet<String>,
+}
+
+impl OldImages {
+    /// Adds what other keys have shown.
+    pub fn add(&mut self, other: Self) {
+        self.is_proven |= other.is_proven;
+        self.doubted_columns.extend(other.doubted_columns);
+    }
 }
 
 /// The column of a seed with the sequence of each event.
@@ -88,6 +121,8 @@ pub struct Origin {
     pub offsets: Option<Vec<Option<i64>>>,
     /// Source transaction by event, where a record names one.
     pub transactions: Option<Vec<Option<TransactionPlace>>>,
+    /// The [number](crate::hidden::ORDER) of each event, where the file has that column.
+    pub numbers: Option<Int64Array>,
     /// The records themselves, where the source can still tell them.
     pub records: Option<Arc<dyn RawRecords>>,
 }

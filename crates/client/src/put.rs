@@ -13,11 +13,12 @@ use arrow_flight::error::FlightError;
 use arrow_flight::flight_service_client::FlightServiceClient;
 use arrow_flight::{FlightData, FlightDescriptor};
 use futures::{Stream, StreamExt};
+use tidegate_change::file_trace::{FileTrace, directories_above};
 use tidegate_change::{BatchResult, Code, Error, Result, Snapshot};
 use tidegate_rpc::batch::result_message;
 use tidegate_rpc::flight::{
     CHUNK, FILE, FILE_NUMBER, PARTITIONS, PutAnswer, PutContent, PutOffsets, PutRequest,
-    PutSequence, from_json, to_json,
+    PutSequence, TRACE, from_json, to_json,
 };
 use tidegate_rpc::v1;
 use tokio::sync::{mpsc, oneshot};
@@ -309,6 +310,7 @@ fn schema() -> SchemaRef {
         Field::new(CHUNK, DataType::Binary, false),
         Field::new(FILE_NUMBER, DataType::Int64, false),
         Field::new(PARTITIONS, DataType::Utf8, false),
+        Field::new(TRACE, DataType::Utf8, false),
     ]))
 }
 
@@ -332,7 +334,7 @@ fn read_file(
     file: SentFile,
     pieces: &mpsc::Sender<Result<RecordBatch>>,
 ) -> Result<()> {
-    let partitions = partitions_of(&file);
+    let origin = origin_of(&file);
     let failed = |e| Error::io(format!("source {}", file.name), e);
     let mut input: Box<dyn Read + Send> = match file.input {
         SentInput::Path(path) => Box::new(File::open(path).map_err(failed)?),
@@ -350,7 +352,7 @@ fn read_file(
         }
         is_first = false;
         if pieces
-            .blocking_send(piece(&file.name, &chunk, number, &partitions))
+            .blocking_send(piece(&file.name, &chunk, number, &origin))
             .is_err()
         {
             return Ok(());
@@ -361,27 +363,30 @@ fn read_file(
     }
 }
 
-/// The `column=value` directories above a file's name. The rest of its path is not sent.
-fn partitions_of(file: &SentFile) -> String {
-    let path = match &file.input {
-        SentInput::Path(path) if path.ends_with(&file.name) => path,
-        _ => return String::new(),
+/// The partition and dated directories above a file's name, and its trace. The rest of its path is not sent.
+fn origin_of(file: &SentFile) -> (String, String) {
+    let SentInput::Path(path) = &file.input else {
+        return Default::default();
     };
-    let above = path.iter().rev().skip(file.name.split('/').count());
-    let mut directories: Vec<&str> = above
-        .take_while(|part| *part != "..")
-        .filter_map(|part| part.to_str().filter(|name| name.contains('=')))
-        .collect();
-    directories.reverse();
-    directories.join("/")
+    let trace = FileTrace::of_file(path).map(|trace| trace.to_string());
+    (
+        directories_above(&file.name, path).join("/"),
+        trace.unwrap_or_default(),
+    )
 }
 
-fn piece(name: &str, chunk: &[u8], number: i64, partitions: &str) -> Result<RecordBatch> {
+fn piece(
+    name: &str,
+    chunk: &[u8],
+    number: i64,
+    (partitions, trace): &(String, String),
+) -> Result<RecordBatch> {
     let columns: Vec<ArrayRef> = vec![
         Arc::new(StringArray::from(vec![name])),
         Arc::new(BinaryArray::from(vec![chunk])),
         Arc::new(Int64Array::from(vec![number])),
-        Arc::new(StringArray::from(vec![partitions])),
+        Arc::new(StringArray::from(vec![partitions.as_str()])),
+        Arc::new(StringArray::from(vec![trace.as_str()])),
     ];
     RecordBatch::try_new(schema(), columns)
         .map_err(|e| Error::internal("a piece of a file").with_source(e))

@@ -109,6 +109,12 @@ impl Feature {
         protocol: 13,
     };
 
+    /// An older node would neither read a ledger of files, nor keep the order of rows when it rewrites them.
+    pub const RERUNS: Self = Self {
+        name: "ledgers of files, the order of rows and tied_deletes",
+        protocol: 13,
+    };
+
     // The features below are always active. Only the state machine checks them, because a member that replays the entries
     // of an older protocol must reach the same state as the members that applied them at the time.
 

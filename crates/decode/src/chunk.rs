@@ -23,6 +23,8 @@ use crate::syntax::csv::CsvRecords;
 use crate::syntax::frames::{BrokenArray, Context, frame, plain_lines};
 
 pub(crate) mod parts;
+pub(crate) mod profile;
+mod rest;
 
 /// Bytes of text in a chunk, about.
 const CHUNK_BYTES: usize = 8 << 20;
@@ -116,6 +118,8 @@ pub struct Chunks {
     row: u64,
     line: u64,
     failed: bool,
+    /// The number of the first record that is yielded.
+    first_row: u64,
     /// Whether it is text that can be read from any offset.
     is_verbatim: bool,
     /// Bytes of the input that were taken.
@@ -216,6 +220,7 @@ pub fn open_rows(plan: &DecodePlan, name: &str, rows: &HeldRows) -> Result<Chunk
         line: 1,
         path: Vec::new().into(),
         failed: false,
+        first_row: 0,
         is_verbatim: false,
     })
 }
@@ -270,6 +275,7 @@ fn open_with(
         line,
         path: path.into(),
         failed: false,
+        first_row: 0,
         is_verbatim,
     })
 }
@@ -286,7 +292,7 @@ impl Iterator for Chunks {
             return None;
         }
         let next = self
-            .cut()
+            .cut_rest()
             .map_err(|e| e.context(format!("{} line {}", self.name, self.line)));
         self.failed = next.is_err();
         next.transpose()

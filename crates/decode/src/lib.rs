@@ -53,6 +53,7 @@ pub use chunk::parts::{
     FileOutline, FilePart, HEAD_BYTES, NamedInput, StreamLayout, TextCount, TextRange, count_text,
     footer_of, open_part, outline,
 };
+pub use chunk::profile::{FileProfile, FileStart, OpenInput, SAMPLED_RECORDS, visit_records};
 pub use chunk::{Chunk, Chunks, open, open_path, open_rows};
 pub use column::{ValueReader, parse_instant};
 pub use evolve::announced::compact_ddl;
@@ -72,7 +73,8 @@ pub use order::{
 pub use parquet_file::LegacyCalendar;
 pub use paths::{
     STAGING_DIRECTORY, SUCCESS_MARKER, finished_name, is_data_file, is_unfinished, looks_empty,
-    missing_parts, part_series, partitions_above, partitions_below, uncompressed_name,
+    missing_parts, numbers_by_value, part_series, partitions_above, partitions_below,
+    uncompressed_name,
 };
 pub use plan::{DecodePlan, Decoded};
 pub use rows::NANOSECONDS;

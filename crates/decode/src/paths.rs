@@ -78,6 +78,23 @@ pub fn uncompressed_name(name: &str) -> &str {
     without_suffix(name, &COMPRESSED)
 }
 
+/// A form of a name in which `part-9` sorts before `part-10`: each number is padded to one width.
+#[must_use]
+pub fn numbers_by_value(name: &str) -> Vec<u8> {
+    const WIDTH: usize = 20;
+    let mut key = Vec::new();
+    for run in name
+        .as_bytes()
+        .chunk_by(|a, b| a.is_ascii_digit() && b.is_ascii_digit())
+    {
+        if run.first().is_some_and(u8::is_ascii_digit) {
+            key.extend(std::iter::repeat_n(b'0', WIDTH.saturating_sub(run.len())));
+        }
+        key.extend(run);
+    }
+    key
+}
+
 /// Whether a file's size shows that it is empty, or allows for that if it is compressed.
 #[must_use]
 pub fn looks_empty(name: &str, bytes: u64) -> bool {

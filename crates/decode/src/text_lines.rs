@@ -45,6 +45,18 @@ impl TextLines {
         })
     }
 
+    /// The number of lines from here to the end.
+    ///
+    /// # Errors
+    /// Those of [`Self::next_batch`].
+    pub fn count(mut self) -> Result<usize> {
+        let mut count = 0;
+        while let lines @ 1.. = arrow::array::Array::len(&self.next_batch()?) {
+            count += lines;
+        }
+        Ok(count)
+    }
+
     /// The next lines; none at the end of the file.
     ///
     /// # Errors

@@ -10,7 +10,7 @@
 //! - [`data_directory`] keeps other users out of the directory;
 //! - [`access`]: callers, permissions and the audit log; [`memory`]: budgets and admission; [`batches`]: their status;
 //! - [`stores`] opens object stores, and `lake` locates tables in them;
-//! - [`spool`] holds uploads, and [`input`] lists the files of a batch;
+//! - [`spool`] holds uploads, [`input`] lists the files of a batch, and [`files`] decides which of them are applied;
 //! - [`reader`] describes tables, and reads their rows and changes; [`views`] reads how current views are, and
 //!   `storage` how much space tables take;
 //! - [`embedded`] commits batches and statements, and runs the maintenance that follows them;
@@ -27,6 +27,7 @@ pub mod config;
 pub mod data_directory;
 pub mod embedded;
 pub mod export;
+pub mod files;
 pub mod input;
 mod lake;
 pub mod lineage;

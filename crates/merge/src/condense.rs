@@ -76,6 +76,7 @@ fn survivors(rules: &MergeRules, grouped: &Grouped, arrival: ArrivalOf<'_>) -> V
         rows.extend(reduced.upsert.get(group));
         rows.extend(reduced.delete.get(group));
         rows.extend((0..rules.leaves.len()).map(|leaf| reduced.leaf_row(group, leaf)));
+        keep_undecided(grouped, group, &mut rows);
         if rules.ties.removes() {
             keep_around_deletes(rules, (grouped, arrival), group, &mut rows);
         } else if rules.mode == MergeMode::Flagged {
@@ -90,6 +91,23 @@ fn survivors(rules: &MergeRules, grouped: &Grouped, arrival: ArrivalOf<'_>) -> V
     rows.sort_unstable();
     rows.dedup();
     rows
+}
+
+/// Adds two different upserts of the last instant whose order is unknown, so that the final merge finds that tie too.
+fn keep_undecided(grouped: &Grouped, group: usize, kept: &mut Vec<u32>) {
+    let mut instants = grouped.instants.of_group(group).iter();
+    let Some(undecided) = instants.rfind(|instant| instant.is_undecided) else {
+        return;
+    };
+    let instant = grouped
+        .instants_of(group)
+        .rfind(|events| events[0] == undecided.row);
+    let events = instant.into_iter().flatten().rev();
+    kept.extend(
+        events
+            .filter(|event| !grouped.instants.is_copy(**event))
+            .take(2),
+    );
 }
 
 /// Adds the events on which the effect of tied deletes depends (R-T8): the deletes, the last author of each leaf between

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use arrow::array::{ArrayRef, AsArray, StringArray};
 use arrow::datatypes::DataType;
 use tidegate_change::sequence::{SequenceBytes, SequenceEncoder};
-use tidegate_change::source::InputOrder;
+use tidegate_change::source::{InputOrder, TieChecks};
 use tidegate_change::spec::layout::{ColumnRole, TableColumn};
 use tidegate_change::spec::{AbsentFields, FeedMode, LatePolicy, ScdType, TableLayout, TableMode};
 use tidegate_change::{Code, TableSpec, json};
@@ -45,6 +45,8 @@ pub struct MergeContext {
     pub input_order: Option<InputOrder>,
     /// The columns that describe an event rather than its row, such as its operation (R-T8).
     pub event_columns: Vec<String>,
+    /// What else holds for the ties of this batch.
+    pub tie_checks: TieChecks,
 }
 
 /// The truncates of one source table, each list ascending.

@@ -39,7 +39,7 @@ pub use saved::{table_inputs, table_stop};
 pub use spec::{MirrorFile, MirrorOptions, PipelineSpec};
 pub use tidegate_source_database::{Mirrored, RECOPY, Verified, Verifier};
 pub use tidegate_source_delta::ExternalTable;
-pub use tidegate_stream::host::{Host, ROW_NUMBER, TransformInput, Transformer};
+pub use tidegate_stream::host::{Host, TransformInput, Transformer};
 pub use tidegate_stream::run::{
     Activity, Event, Failure, Observer, Report, RunOptions, TableReport,
 };

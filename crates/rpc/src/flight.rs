@@ -15,8 +15,11 @@ pub const FILE: &str = "file";
 pub const CHUNK: &str = "chunk";
 /// Column of a put of files: tells files of one name apart; may be left out.
 pub const FILE_NUMBER: &str = "file_number";
-/// Optional column of a put of files: the partition directories above a file's name, such as `region=eu/day=7`.
+/// Optional column of a put of files: the partition and dated directories above a file's name, such as `2026/region=eu`.
 pub const PARTITIONS: &str = "partitions";
+/// Optional column of a put of files: where a file came from, as [`tidegate_change::file_trace::FileTrace`] prints it. It
+/// is empty for a stream, which has no path.
+pub const TRACE: &str = "trace";
 
 /// What a `DoGet` is to give: one member, named by what is read.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

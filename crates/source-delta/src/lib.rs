@@ -10,6 +10,7 @@ mod events;
 mod external;
 mod foreign;
 mod growth;
+mod order;
 mod origin;
 mod own;
 mod progress;
@@ -31,7 +32,7 @@ use tidegate_delta::cdc::CHANGE_TYPE;
 use tidegate_engine::statements::ViewCounts;
 use tidegate_query::Rows;
 use tidegate_stream::checkpoint::{Checkpoint, Lag, Progress};
-use tidegate_stream::host::{FeedRange, Host, TransformInput, record_inputs};
+use tidegate_stream::host::{FeedRange, Host, TransformInput, record_inputs, without_numbers};
 use tidegate_stream::session::{Delivery, Session};
 use tidegate_stream::source::{Inventory, Source};
 use tidegate_stream::spec::{Content, Section, StreamSpec, invalid, is_location};
@@ -452,7 +453,9 @@ async fn read_versions(
     let positions = BTreeMap::from([(position, next.cast_signed())]);
     // Rows that a view dropped are committed as their counts.
     let has_dropped = view_counts.report().values().any(|own| own.failed > 0);
+    let (_, spec) = session.host.sink.latest(table).await?;
     let delivery = Delivery {
+        is_numbered: spec.source.format != SourceFormat::Delta,
         view_counts,
         files: vec![file],
         positions,
@@ -478,7 +481,7 @@ async fn open_range(
     let (mut rows, mut last) =
         rows_from(origin, versions, session.spec.reading.skip_change_commits).await?;
     session.ensure_table(table, &origin.keys).await?;
-    let schema = Arc::clone(rows.schema());
+    let schema = order::visible_columns(&rows);
     let mut changes = ColumnChanges::default();
     let (mut is_reread, mut renames) = (false, Vec::new());
     if let Some(first) = first.filter(|_| last_position(session, table).is_some()) {
@@ -529,6 +532,11 @@ async fn stage_events(
 ) -> Result<(SourceFile, u64, Option<Growth>)> {
     let (_, spec) = session.host.sink.latest(table).await?;
     let is_flat = spec.source.format != SourceFormat::Delta;
+    rows = match (is_flat && session.host.keeps_order(), feed) {
+        (true, Some(_)) => order::numbered(rows),
+        (true, None) => rows,
+        (false, _) => without_numbers(rows)?,
+    };
     let growth = Growth::of_mirror(&spec).filter(|_| session.transform_of(table).is_none());
     if let Some(growth) = &growth {
         rows = growth.count(rows);

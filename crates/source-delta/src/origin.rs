@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use tidegate_apply::erasure::Erasures;
-use tidegate_change::spec::ScdType;
+use tidegate_change::spec::{ScdType, TableMode};
 use tidegate_change::{Result, TableVersion, Warning};
 use tidegate_delta::actions::{Action, parse_commit};
 use tidegate_delta::names;
@@ -78,6 +78,7 @@ impl Origin {
                         name: source.to_owned(),
                         log,
                         latest: snapshot,
+                        has_order: spec.mode == TableMode::Append,
                     }),
                 });
             }

@@ -21,16 +21,26 @@ pub(crate) struct Own {
     pub(crate) name: String,
     pub(crate) log: DeltaLog,
     pub(crate) latest: Arc<TableSnapshot>,
+    /// Whether it stores the order of its rows, which is then the last column of its snapshot and its changes.
+    pub(crate) has_order: bool,
 }
 
 impl Own {
     pub(crate) fn snapshot(&self) -> Result<Rows> {
-        Ok(rows(feed::inserts(&self.log, &self.latest)?))
+        Ok(self.with_order(feed::inserts(&self.log, &self.latest)?))
+    }
+
+    fn with_order(&self, stream: feed::FeedStream) -> Rows {
+        rows(if self.has_order {
+            stream.with_order()
+        } else {
+            stream
+        })
     }
 
     pub(crate) async fn rows_at(&self, version: u64) -> Result<Rows> {
         match version == self.latest.version.0 {
-            true => self.snapshot(),
+            true => Ok(rows(feed::inserts(&self.log, &self.latest)?)),
             false => Ok(rows(feed::inserts(&self.log, &self.at(version).await?)?)),
         }
     }
@@ -68,7 +78,10 @@ impl Own {
             last: TableVersion(last),
         };
         let snapshot = earlier.as_ref().unwrap_or(&self.latest);
-        Ok((rows(feed::changes(&self.log, snapshot, range).await?), last))
+        Ok((
+            self.with_order(feed::changes(&self.log, snapshot, range).await?),
+            last,
+        ))
     }
 
     /// The column changes of a version, if it is a restore that narrows a type.

@@ -10,8 +10,8 @@
 use std::collections::HashMap;
 
 use tidegate_change::spec::SourceFormat;
-use tidegate_decode::is_load_file;
 use tidegate_decode::routing::names_its_table;
+use tidegate_decode::{is_load_file, numbers_by_value};
 
 use crate::FileReader;
 
@@ -44,20 +44,4 @@ impl FileReader<'_> {
         keyed.sort_by(|(a, own), (b, other)| (a, &own.file.name).cmp(&(b, &other.file.name)));
         self.pending = keyed.into_iter().map(|(_, pending)| pending).collect();
     }
-}
-
-/// A form of a name in which `part-9` sorts before `part-10`: each number is padded to one width.
-fn numbers_by_value(name: &str) -> Vec<u8> {
-    const WIDTH: usize = 20;
-    let mut key = Vec::new();
-    for run in name
-        .as_bytes()
-        .chunk_by(|a, b| a.is_ascii_digit() && b.is_ascii_digit())
-    {
-        if run.first().is_some_and(u8::is_ascii_digit) {
-            key.extend(std::iter::repeat_n(b'0', WIDTH.saturating_sub(run.len())));
-        }
-        key.extend(run);
-    }
-    key
 }

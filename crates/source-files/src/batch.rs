@@ -6,11 +6,14 @@ use std::path::Path;
 use tidegate_apply::{SourceFile, SourceInput};
 use tidegate_change::{Code, Error, Result};
 use tidegate_decode::routing::DumpedTombstones;
+use tidegate_engine::files::FileLedger;
 use tidegate_stream::host::{backoff, blocking};
 use tidegate_stream::run::{Event, Failure};
 use tidegate_stream::session::Delivery;
 
+use crate::admission::{PlannedFile, sighting, unloaded};
 use crate::dms_layout::{is_mixed, qualify};
+use crate::ledger::file_entry;
 use crate::progress;
 use crate::split::{Part, split};
 use crate::{FileReader, LEDGER, Pending, ending, moves};
@@ -110,7 +113,7 @@ impl FileReader<'_> {
         let mut buffer = self.session.host.read_buffer();
         let reserved = buffer.reserve_available();
         let (mut memory, mut unrouted) = (reserved, BTreeMap::new());
-        let mut planned: BTreeMap<String, (Delivery, Vec<String>)> = BTreeMap::new();
+        let mut planned: BTreeMap<String, (Delivery, Vec<PlannedFile>)> = BTreeMap::new();
         for (pending, opened) in selected {
             let is_new = pending.sources.is_none();
             let parts = match self
@@ -139,7 +142,12 @@ impl FileReader<'_> {
                 let part = parts
                     .get(&source)
                     .ok_or_else(|| Error::internal("a file lost one of its parts"))?;
-                let noted = match self.admit(&table, &source, pending).await {
+                let file = SourceFile {
+                    written_ms: Some(pending.file.modified_ms).filter(|time| *time > 0),
+                    trace: pending.file.trace(),
+                    ..part.file.clone()
+                };
+                let noted = match self.admit(&table, &source, (pending, &file)).await {
                     Ok(Some(noted)) => noted,
                     Ok(None) => continue,
                     Err(error) if matches!(error.code(), Code::Cancelled | Code::Fenced) => {
@@ -150,16 +158,16 @@ impl FileReader<'_> {
                         continue;
                     }
                 };
-                let (delivery, entries) = planned.entry(table).or_default();
-                delivery.files.push(SourceFile {
-                    written_ms: Some(pending.file.modified_ms).filter(|time| *time > 0),
-                    ..part.file.clone()
-                });
+                let (delivery, files) = planned.entry(table).or_default();
                 if delivery.keys.is_empty() {
                     delivery.keys.clone_from(&part.keys);
                 }
-                entries.extend(self.entries(pending, &source));
-                entries.extend(noted);
+                files.push(PlannedFile {
+                    landed: pending.file.clone(),
+                    source: self.entry_source(pending, &source).to_owned(),
+                    file,
+                    entries: [self.entries(pending, &source), noted].concat(),
+                });
             }
         }
         buffer.shrink_to(reserved - memory);
@@ -199,23 +207,44 @@ impl FileReader<'_> {
         Ok(())
     }
 
-    /// `planned` has each table's delivery with its ledger entries.
+    /// `planned` has each table's delivery with the files that it may get.
     async fn commit_planned(
         &mut self,
-        mut planned: BTreeMap<String, (Delivery, Vec<String>)>,
+        mut planned: BTreeMap<String, (Delivery, Vec<PlannedFile>)>,
     ) -> Result<()> {
         let mut deliveries = BTreeMap::new();
         planned.retain(|table, _| self.session.stops().is_due(table));
-        for (table, (mut delivery, entries)) in planned {
-            match self.record(&table, &delivery.keys, entries).await {
+        let mut ids = BTreeMap::new();
+        for (table, (mut delivery, files)) in planned {
+            ids.insert(
+                table.clone(),
+                Vec::from_iter(files.iter().map(|planned| planned.landed.id())),
+            );
+            let recorded = match Box::pin(self.admit_all(&table, &mut delivery, files)).await {
+                Ok(entries) if delivery.files.is_empty() => {
+                    self.skip(&table, entries);
+                    continue;
+                }
+                Ok(entries) => self.record(&table, &delivery.keys, entries).await,
+                Err(error) => Err(error),
+            };
+            match recorded {
                 Ok(head) => {
                     delivery.positions.insert(LEDGER.to_owned(), head);
                     deliveries.insert(table, delivery);
                 }
+                Err(error) if matches!(error.code(), Code::Cancelled | Code::Fenced) => {
+                    return Err(error);
+                }
                 Err(error) => self.session.stops_mut().fail(&table, &error),
             }
         }
-        self.commit(deliveries).await
+        self.commit(deliveries).await?;
+        ids.retain(|table, _| {
+            self.session.options.force && !self.session.stops().has_failed(table)
+        });
+        self.reloaded.extend(ids.into_values().flatten());
+        Ok(())
     }
 
     /// Returns the ledger entries for a file's ending, or None if the table has the file under another name.
@@ -225,12 +254,18 @@ impl FileReader<'_> {
         &mut self,
         table: &str,
         source: &str,
-        pending: &Pending,
+        (pending, file): (&Pending, &SourceFile),
     ) -> Result<Option<Vec<String>>> {
         let (host, ledger) = (&self.session.host, self.ledgers.get(table));
         let part = self.entry_source(pending, source);
-        if moves::origin(host, ledger, pending, part).await?.is_some() {
-            self.skip(table, self.entries(pending, source));
+        let origin = moves::origin(host, ledger, pending, part).await?;
+        if let Some((ledger, origin)) = ledger.zip(origin).filter(|_| !self.session.options.force) {
+            let mut entries = self.entries(pending, source);
+            if let Some(entry) = ledger.file_entries(&origin, part)?.pop() {
+                let moved = FileLedger::moved(&entry, &sighting(part, file));
+                entries.push(file_entry(&pending.file.name, part, moved, entry.order + 1));
+            }
+            self.skip(table, entries);
             return Ok(None);
         }
         let (entries, warning) = ending::compare(host, ledger, pending).await?;
@@ -333,10 +368,7 @@ impl FileReader<'_> {
         keys: &[String],
         entries: Vec<String>,
     ) -> Result<i64> {
-        if self.session.stored(table).is_none() {
-            self.session.ensure_table(table, keys).await?;
-            self.load_ledger(table).await?;
-        }
+        self.ensure_ledger(table, keys).await?;
         if let Some((_, segment)) = self
             .staged
             .get(table)
@@ -346,13 +378,7 @@ impl FileReader<'_> {
         }
         // A column may have been hidden since the ledger was loaded.
         let digest_keys = self.session.host.sink.tables().input_keys(table).await?;
-        let ledger = self.ledgers.get_mut(table);
-        let ledger = ledger.ok_or_else(|| {
-            Error::new(
-                Code::Unavailable,
-                "failed to load the list of applied files",
-            )
-        })?;
+        let ledger = self.ledgers.get_mut(table).ok_or_else(unloaded)?;
         if std::mem::replace(&mut ledger.keys, digest_keys).is_empty() {
             ledger.key_plain_entries().await?;
         }

@@ -121,10 +121,13 @@ impl ExportParts {
     }
 }
 
+/// Precedes the rank and the scope in the ledger entries of exports.
+pub(crate) const EXPORT: &str = "\texport\t";
+
 /// Begins the ledger entries that record an applied export.
 pub(crate) fn prefix_of(export: &Export) -> String {
     let scope = export.scope.as_deref().unwrap_or_default();
-    format!("\texport\t{}\t{scope}\t", export.rank)
+    format!("{EXPORT}{}\t{scope}\t", export.rank)
 }
 
 /// The number of files and a digest of their names. An empty file may still be written, so it does not count.

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, HashSet};
 use arrow::datatypes::DataType;
 use bytes::Bytes;
 use tidegate_apply::SourceInput;
-use tidegate_change::spec::TableMode;
+use tidegate_change::spec::{ScdType, TableMode};
 use tidegate_change::{Code, Error, Result, Snapshot, Warning, WarningCode};
 use tidegate_decode::routing::names_its_table;
 use tidegate_decode::{FileFormat, SUCCESS_MARKER, looks_empty, part_series, uncompressed_name};
@@ -16,7 +16,7 @@ use tidegate_stream::session::Delivery;
 use tidegate_stream::spec::{Export, ExportNames, Target};
 use tidegate_stream::staging::source_file;
 
-use crate::completeness::{ExportFlaw, ExportParts, prefix_of};
+use crate::completeness::{EXPORT, ExportFlaw, ExportParts, prefix_of};
 use crate::listing::Landed;
 use crate::{ABANDONED, FileReader, LEDGER, Pending, ending, moves, suspicions};
 
@@ -29,6 +29,7 @@ pub(crate) struct Grouping {
     version_type: DataType,
     /// Whether the table accepts empty files as an export without a marker.
     pub(crate) may_be_emptied: bool,
+    has_history: bool,
 }
 
 impl Grouping {
@@ -173,6 +174,7 @@ impl FileReader<'_> {
             names: target.exports.unwrap_or_default(),
             version_type: spec.version_type()?,
             may_be_emptied: spec.max_delete_fraction == Some(1.0),
+            has_history: spec.stored_as_scd_type == ScdType::Two,
         }))
     }
 
@@ -226,8 +228,11 @@ impl FileReader<'_> {
         if has_rows && parts.new.iter().all(|file| file.bytes == 0) && parts.is_intact(ledger) {
             return Ok(self.skip(table, entries));
         }
-        if Some(parts.export.rank) < self.session.position(table, LATEST) {
+        if Some(parts.export.rank) < self.latest_rank(table, &parts.export) {
             let cause = "arrived or changed after a later one was applied";
+            if grouping.has_history {
+                return self.stop_late(table, &parts, entries).await;
+            }
             return self.skip_late(table, &parts, cause, entries).await;
         }
         let flaw = self.flaw_of(table, grouping, &parts);
@@ -315,6 +320,35 @@ impl FileReader<'_> {
             self.export_notices.insert(table.to_owned(), text);
         }
         Next::Wait
+    }
+
+    /// The rank of the latest applied export that covers the scope of this one. Each scope advances at its own pace.
+    fn latest_rank(&self, table: &str, export: &Export) -> Option<i64> {
+        match export.scope.as_ref().zip(self.ledgers.get(table)) {
+            Some((scope, ledger)) if ledger.last_with_prefix(EXPORT).is_some() => {
+                ledger.export_ranks(scope).max()
+            }
+            _ => self.session.position(table, LATEST),
+        }
+    }
+
+    /// A history would lack the row versions of a late export.
+    async fn stop_late(
+        &mut self,
+        table: &str,
+        parts: &ExportParts,
+        entries: Vec<String>,
+    ) -> Result<Next> {
+        let cause = "an export arrived or changed after a later one was applied, so the history lacks its row versions";
+        let remedy = "to include it, load all exports into a new table, if you still have them; accepting this skips the export";
+        let version = format!("version {}", parts.export.version);
+        let example = parts.new.first().map_or("", |file| &file.name);
+        let warning = Warning::new(WarningCode::LateHistory, cause)
+            .with_remedy(remedy)
+            .about(version)
+            .at(example);
+        self.session.stop_or_warn(table, warning).await?;
+        Ok(self.skip(table, entries))
     }
 
     async fn skip_late(
@@ -408,7 +442,11 @@ impl FileReader<'_> {
         }
         let head = self.record(table, &[], entries).await?;
         let export = parts.export;
-        let positions = [(LEDGER.to_owned(), head), (LATEST.to_owned(), export.rank)];
+        let latest = self
+            .session
+            .position(table, LATEST)
+            .map_or(export.rank, |rank| rank.max(export.rank));
+        let positions = [(LEDGER.to_owned(), head), (LATEST.to_owned(), latest)];
         Ok(Delivery {
             files,
             positions: positions.into(),
@@ -422,6 +460,7 @@ impl FileReader<'_> {
                 // The ledger identifies an export by this text, which is written for the legacy dialect.
                 scope_dialect: None,
                 is_correction: is_repeated,
+                may_lag: export.rank < latest,
             }),
             ..Delivery::default()
         })

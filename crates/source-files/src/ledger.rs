@@ -14,9 +14,11 @@ use serde::{Deserialize, Serialize};
 use tidegate_change::{Code, Error, Result};
 use tidegate_delta::TableRoot;
 use tidegate_delta::error::storage;
+use tidegate_engine::files::{FileEntry, VERSIONS_MAX};
 use tidegate_engine::input::DigestKeys;
 use tidegate_engine::input::ledgers::{OPEN_LINE, key_segment, keyed_later};
 
+use crate::completeness::EXPORT;
 use crate::listing::Landed;
 use crate::{moves, versions};
 
@@ -26,11 +28,39 @@ const STEP_MAX: u64 = 1 << 24;
 const GARBAGE_MIN: usize = 128;
 /// Old segments whose chains a sweep keeps.
 const HEADS_KEPT: usize = 8;
-/// Follows the name of a file that the correction of an export has replaced or removed, and precedes a number.
+/// Follows the name of a file that a correction has replaced or removed, and precedes a number.
 ///
 /// Only the versions under the file's greatest number count as applied. If `a.csv` is corrected and its original is put
 /// back, the original is therefore a correction too.
 const REVISION: &str = "\t#revision ";
+
+/// Follows the name of a file, and precedes its source table, a tab, and a [`FileEntry`] after its order.
+const FILE: &str = "\t#file\t";
+
+/// The text of an entry that gets this order.
+pub(crate) fn file_entry(name: &str, source: &str, mut entry: FileEntry, order: u64) -> String {
+    entry.order = order;
+    format!("{name}{FILE}{source}\t{order:010} {}", entry.to_text())
+}
+
+fn parse_file_entry(text: &str) -> Result<FileEntry> {
+    FileEntry::from_text(text.rsplit(' ').next().unwrap_or(text))
+}
+
+/// The size and the modification time in the stamp of a local file, with which an entry may end.
+fn stamp_of(entry: &str) -> Option<(u64, u64)> {
+    let mut parts = entry.rsplit('\t').next()?.split('-');
+    let stamp = (parts.next()?.parse().ok()?, parts.next()?.parse().ok()?);
+    parts.next().map(|_| stamp)
+}
+
+/// What a rename keeps of the file of an entry, apart from its name: its birth, or its modification time.
+fn mark_of(entry: &str) -> Option<u64> {
+    if entry.contains(FILE) {
+        return parse_file_entry(entry).ok().map(|entry| entry.trace.birth);
+    }
+    stamp_of(entry).map(|(_, modified_ns)| modified_ns)
+}
 
 /// Identifies a file by its name, which starts its entries.
 pub(crate) fn name_hash(text: &str) -> u64 {
@@ -61,7 +91,7 @@ pub(crate) struct Ledger {
     /// Oldest first.
     chain: Vec<Segment>,
     entries: BTreeSet<Arc<str>>,
-    /// The entries of files, by the [`moves::identity`] of their names.
+    /// The entries of files, by the [`moves::identity`] of their names and by their [marks](mark_of).
     identities: BTreeSet<(u64, Arc<str>)>,
     /// Entries that count already, and are stored with the next segment.
     deferred: Vec<Arc<str>>,
@@ -117,11 +147,56 @@ impl Ledger {
     fn add(&mut self, entries: &[Arc<str>]) {
         self.entries.extend(entries.iter().cloned());
         let files = entries.iter().filter(|entry| !entry.starts_with('\t'));
-        self.identities
-            .extend(files.map(|entry| (moves::identity(name_of(entry)), Arc::clone(entry))));
+        for entry in files {
+            let identities = mark_of(entry)
+                .filter(|mark| *mark != 0)
+                .into_iter()
+                .chain([moves::identity(name_of(entry))]);
+            self.identities
+                .extend(identities.map(|identity| (identity, Arc::clone(entry))));
+        }
     }
 
-    /// The names of the applied files that have one of these identities.
+    fn with_prefix<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = &'a str> {
+        let from = (Bound::Included(prefix), Bound::Unbounded);
+        let entries = self.entries.range::<str, _>(from).map(|entry| &**entry);
+        entries.take_while(move |entry| entry.starts_with(prefix))
+    }
+
+    /// The latest entries of a file, oldest first. `source` is empty unless the file is mixed.
+    pub(crate) fn file_entries(&self, name: &str, source: &str) -> Result<Vec<FileEntry>> {
+        let prefix = format!("{name}{FILE}{source}\t");
+        let all = Vec::from_iter(self.with_prefix(&prefix));
+        let latest = all.iter().skip(all.len().saturating_sub(VERSIONS_MAX));
+        latest.map(|text| parse_file_entry(text)).collect()
+    }
+
+    /// Whether any version of a file was applied.
+    pub(crate) fn has_any_version(&self, name: &str, source: &str) -> bool {
+        self.with_prefix(&format!("{name}\t{source}\t"))
+            .next()
+            .is_some()
+    }
+
+    /// The sizes of the versions of a local file whose entries have this prefix.
+    pub(crate) fn stamped_lengths<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = u64> {
+        self.with_prefix(prefix)
+            .filter_map(stamp_of)
+            .map(|(bytes, _)| bytes)
+    }
+
+    /// The ranks of the applied exports that cover a scope.
+    pub(crate) fn export_ranks<'a>(&'a self, scope: &'a str) -> impl Iterator<Item = i64> {
+        self.with_prefix(EXPORT).filter_map(move |entry| {
+            let (rank, rest) = entry.strip_prefix(EXPORT)?.split_once('\t')?;
+            let covered = rest.split('\t').next()?;
+            rank.parse()
+                .ok()
+                .filter(|_| covered.is_empty() || covered == scope)
+        })
+    }
+
+    /// The names of the applied files that have one of these identities or marks.
     pub(crate) fn names_with(&self, identities: &BTreeSet<u64>) -> BTreeSet<&str> {
         let entries = identities.iter().flat_map(|identity| {
             let later = self.identities.range((*identity, Arc::from(""))..);
@@ -172,12 +247,14 @@ impl Ledger {
     pub(crate) fn revisions(&self, is_replaced: impl Fn(&str) -> bool) -> Vec<String> {
         let files = self.entries.iter().filter_map(|entry| file_version(entry));
         let names: BTreeSet<_> = files.map(|(name, _)| name).collect();
-        let next = |name: &str| {
-            let number = self.revision(name).unwrap_or(0) + 1;
-            format!("{name}{REVISION}{number:010}")
-        };
         let replaced = names.into_iter().filter(|name| is_replaced(name));
-        replaced.map(next).collect()
+        replaced.map(|name| self.next_revision(name)).collect()
+    }
+
+    /// The same for one file.
+    pub(crate) fn next_revision(&self, name: &str) -> String {
+        let number = self.revision(name).unwrap_or(0) + 1;
+        format!("{name}{REVISION}{number:010}")
     }
 
     /// The entries as they are stored. A version of a revised file is also entered under its revision.

@@ -1,8 +1,10 @@
 //! A directory or prefix as a source.
 //!
 //! Listed files are compared with each table's ledger, so a late file is never missed. `survey` lists a large source in
-//! full only now and then, and `watch` finds its new files in between. `arrival` puts them in order.
+//! full only now and then, and `watch` finds its new files in between. `arrival` puts them in order, and `admission` decides which of
+//! their records are applied.
 
+mod admission;
 mod arrival;
 mod batch;
 mod completeness;
@@ -23,7 +25,8 @@ mod watch;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::time::Duration;
 
-use tidegate_change::Result;
+use tidegate_change::mutants::{Mutant, is_on};
+use tidegate_change::{Code, Error, Result};
 use tidegate_decode::routing::{DumpedTombstones, TopicTables};
 use tidegate_delta::SidePath;
 use tidegate_stream::checkpoint::Lag;
@@ -79,6 +82,8 @@ struct FileReader<'a> {
     /// Those that are not mixed. A late part of an export is applied together with them.
     applied: Vec<Landed>,
     pending: Vec<Pending>,
+    /// The ids of the files that a forced run has applied.
+    reloaded: HashSet<String>,
     /// The markers of the last full listing whose directories have no data.
     lone_markers: Vec<Landed>,
     /// What else that listing shows about exports.
@@ -141,7 +146,7 @@ pub(crate) async fn run(session: &mut Session, paths: &[String]) -> Result<()> {
         }
         source.suspect_empty_exports().await?;
         if once {
-            return Ok(());
+            return source.refuse_cut_files().await;
         }
         if !has_backlog {
             source.session.note_caught_up(requests).await?;
@@ -205,6 +210,7 @@ impl<'a> FileReader<'a> {
             done: HashSet::new(),
             applied: Vec::new(),
             pending: Vec::new(),
+            reloaded: HashSet::new(),
             lone_markers: Vec::new(),
             evidence: ExportEvidence::default(),
             export_notices: BTreeMap::new(),
@@ -351,6 +357,40 @@ impl<'a> FileReader<'a> {
         ready
     }
 
+    /// Fails the tables of a single run that still wait for a settled file, because its caller takes them to be complete.
+    async fn refuse_cut_files(&mut self) -> Result<()> {
+        let files = std::mem::take(&mut self.pending);
+        let is_cut = |pending: &&Pending| {
+            !pending.is_settled && pending.ending.is_some() && !is_on(Mutant::LeavesFileWaiting)
+        };
+        for pending in files.iter().filter(is_cut) {
+            let (cause, remedy) = match pending.ending {
+                Some(Ending::Truncated) => ("ends within a record", "complete or remove it"),
+                _ => (
+                    "lacks the final line break that earlier files had",
+                    "end its last line with a line break",
+                ),
+            };
+            let message = format!(
+                "{}: the file was not loaded, because it {cause} and may still be written",
+                pending.file.name
+            );
+            let error = Error::new(Code::SourceNotReady, message).with_hint(format!(
+                "{remedy}, or run again when it has been unchanged for ten minutes"
+            ));
+            if pending.sources.is_none() {
+                return Err(error);
+            }
+            for (table, _) in self.needs(pending) {
+                if !self.session.stops().has_failed(&table) {
+                    self.session.stops_mut().fail(&table, &error);
+                }
+            }
+        }
+        self.pending = files;
+        self.session.save().await
+    }
+
     /// Whether a file ends inside a record, or without the line break that one of its tables expects.
     fn looks_cut(&mut self, pending: &Pending) -> bool {
         match pending.ending {
@@ -381,6 +421,9 @@ impl<'a> FileReader<'a> {
             }
         }
         needs.retain(|(table, _)| pending.file.bytes > 0 || self.snapshot_tables.contains(table));
+        if self.session.options.force && !self.reloaded.contains(&pending.file.id()) {
+            return needs;
+        }
         needs.retain(|(table, source)| {
             let mut versions = pending.digest.iter().chain([&pending.file.stamp]);
             let ledger = self.ledgers.get(table);

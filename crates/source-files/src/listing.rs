@@ -12,6 +12,7 @@ use md5::{Digest as _, Md5};
 use object_store::path::Path as StorePath;
 use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt};
 use tidegate_apply::{FileStamp, ObjectVersion, SourceFile, SourceInput};
+use tidegate_change::file_trace::FileTrace;
 use tidegate_change::{Code, Error, Result};
 use tidegate_decode::{FileFormat, Input, SUCCESS_MARKER, is_data_file, is_unfinished};
 use tidegate_delta::error::storage;
@@ -359,12 +360,35 @@ impl Landed {
 
     /// Identifies the content, so that a file that was only touched or copied again is not applied twice.
     pub(crate) fn digest(&self) -> Result<String> {
+        self.start_digest(u64::MAX)
+    }
+
+    /// The digest that a local file had when it was so long, if it has only grown since.
+    pub(crate) fn start_digest(&self, bytes: u64) -> Result<String> {
         let Location::Local(path, _) = &self.location else {
             return Ok(self.stamp.clone());
         };
         File::open(path)
-            .and_then(content_digest)
+            .and_then(|file| content_digest(io::Read::take(file, bytes)))
             .map_err(|e| Error::io(&self.name, e))
+    }
+
+    /// Where it is, and which file it is there.
+    pub(crate) fn trace(&self) -> Option<FileTrace> {
+        match &self.location {
+            Location::Local(path, _) => FileTrace::of_file(path),
+            Location::Object(version) => Some(FileTrace::of_key(&version.key)),
+        }
+    }
+
+    /// The modification time of a local file, if it is so precise that it identifies the file.
+    pub(crate) fn precise_time_ns(&self) -> Option<u64> {
+        match &self.location {
+            Location::Local(_, stamp) => {
+                Some(stamp.modified_ns).filter(|time| !time.is_multiple_of(1_000_000))
+            }
+            Location::Object(_) => None,
+        }
     }
 
     /// The digest that the file had before it was compressed. That of an object is its entity tag, which is the MD5 sum

@@ -5,17 +5,21 @@
 //! with a digit, because that may be a date or the number of a run. The earlier file is gone, unless both are in one
 //! directory, as they are during compression.
 //!
+//! A local file may have any other name, if it has kept its partition directories and a modification time with nanoseconds.
+//!
 //! For example, `t/run-7/a.csv` may have become `t/done/2026/run-7/a.csv.gz`, but not `t/run-8/a.csv`.
 
 use std::collections::BTreeSet;
 
 use tidegate_change::Result;
-use tidegate_decode::uncompressed_name;
+use tidegate_change::mutants::{Mutant, is_on};
+use tidegate_decode::{partitions_below, uncompressed_name};
 use tidegate_stream::host::{Host, blocking};
 use xxhash_rust::xxh3::Xxh3;
 
 use crate::Pending;
 use crate::ledger::Ledger;
+use crate::listing::Landed;
 
 /// A hash of the parts of a name that a move keeps.
 pub(crate) fn identity(name: &str) -> u64 {
@@ -23,7 +27,7 @@ pub(crate) fn identity(name: &str) -> u64 {
 }
 
 /// The identities that a file may have had before it was moved into further directories.
-pub(crate) fn former_identities(name: &str) -> BTreeSet<u64> {
+fn former_identities(name: &str) -> BTreeSet<u64> {
     let parts: Vec<_> = kept_parts(name).collect();
     let mut identities = BTreeSet::from([identity(name)]);
     // The first part is the file's own name.
@@ -34,6 +38,16 @@ pub(crate) fn former_identities(name: &str) -> BTreeSet<u64> {
         }
     }
     identities
+}
+
+/// The names of the applied files that a file may have been, if it has their content.
+pub(crate) fn former_names<'l>(ledger: &'l Ledger, file: &Landed) -> BTreeSet<&'l str> {
+    let mut names = ledger.names_with(&BTreeSet::from_iter(file.precise_time_ns()));
+    names.retain(|name| {
+        partitions_below(name).eq(partitions_below(&file.name)) && !is_on(Mutant::IgnoresRenames)
+    });
+    names.extend(ledger.names_with(&former_identities(&file.name)));
+    names
 }
 
 /// Innermost first.
@@ -64,7 +78,7 @@ pub(crate) async fn origin(
     };
     let (file, mut uncompressed) = (&pending.file, None);
     let is_compressed = |name: &str| uncompressed_name(name) != name;
-    for name in ledger.names_with(&former_identities(&file.name)) {
+    for name in former_names(ledger, file) {
         // Under its own name, the file was compared already.
         if name == file.name {
             continue;

@@ -63,9 +63,15 @@ impl FileReader<'_> {
         if let Some(mut names) = names {
             // The earlier name of a moved file is needed until the move has been recognized.
             for pending in &self.pending {
-                let identities = moves::former_identities(&pending.file.name);
+                let birth = BTreeSet::from_iter(pending.file.trace().map(|trace| trace.birth));
                 for ledger in self.ledgers.values() {
-                    names.extend(ledger.names_with(&identities).into_iter().map(name_hash));
+                    let former = moves::former_names(ledger, &pending.file);
+                    names.extend(
+                        former
+                            .into_iter()
+                            .chain(ledger.names_with(&birth))
+                            .map(name_hash),
+                    );
                 }
             }
             for ledger in self.ledgers.values_mut().chain([&mut self.scanned]) {

@@ -9,7 +9,7 @@ use arrow::datatypes::SchemaRef;
 use parquet::arrow::ArrowWriter;
 use parquet::basic::Compression;
 use parquet::file::properties::{EnabledStatistics, WriterProperties};
-use tidegate_apply::{SourceFile, SourceInput};
+use tidegate_apply::{FileAdmission, SourceFile, SourceInput};
 use tidegate_change::{Error, Result};
 use tidegate_decode::FileFormat;
 use tidegate_query::Rows;
@@ -81,6 +81,8 @@ pub fn source_file(name: &str, input: SourceInput, format: Option<FileFormat>) -
         stamp: None,
         origin: None,
         written_ms: None,
+        trace: None,
+        admission: FileAdmission::default(),
     }
 }
 

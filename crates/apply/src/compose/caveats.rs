@@ -1,5 +1,6 @@
-//! Side effects of schema evolution and value conversion that only show once the batch is merged.
+//! Side effects of schema evolution, value conversion and ties that only show once the batch is merged.
 
+use tidegate_change::source::OldImages;
 use tidegate_change::{Code, Counters, Error, Result, WarningCode};
 use tidegate_delta::actions::{Action, DomainMetadata};
 use tidegate_delta::{Domain, TableSnapshot};
@@ -48,4 +49,30 @@ pub(super) fn check_truncated_sequence(
     );
     Err(Error::new(Code::InvalidValue, message)
         .with_hint("remove the older event, or use a table that declares the column as string, which keeps all digits"))
+}
+
+/// Fails a batch with a delete that may or may not be an update's old image (R-T8). Returns the action that remembers that
+/// the source sends those, once a batch has proven it.
+pub(super) fn judge_old_images(settled: &Settled, found: &OldImages) -> Result<Option<Action>> {
+    if !settled.ties.checks.judges_deletes || (!found.is_proven && found.doubted_columns.is_empty())
+    {
+        return Ok(None);
+    }
+    if found.is_proven {
+        return Ok(Some(Action::Domain(DomainMetadata::set(
+            Domain::SendsOldImages,
+            "{}".to_owned(),
+        ))));
+    }
+
+    let table = &settled.resolved.spec.name;
+    let columns = Vec::from_iter(found.doubted_columns.iter().map(String::as_str)).join(", ");
+    let message = format!(
+        "table {table}: a delete has the same sequence as its row, but another value of {columns}, so it may delete the row \
+         or be the old image of an update"
+    );
+    Err(Error::new(Code::TableWouldDiffer, message).with_hint(format!(
+        "if such an event deletes its row, run `tidegate sql \"ALTER TABLE {table} SET TBLPROPERTIES ('tidegate.tied_deletes' = \
+         'delete')\"`; if it is an old image, set that property to 'old_image'"
+    )))
 }

@@ -177,6 +177,13 @@ impl Composer {
         let tie = self.merged.tie_example.as_deref();
         let mark = caveats::check_truncated_sequence(&table.snapshot, &settled, counters, tie)?;
         actions.extend(mark);
+        actions.extend(caveats::judge_old_images(
+            &settled,
+            &self.merged.old_images,
+        )?);
+        if let Some(numbering) = settled.numbering.filter(|_| counters.inserted > 0) {
+            actions.push(Action::Domain(numbering.domain()?));
+        }
         let mut warnings = warnings::of_batch(
             (&table.resolved.spec, &table.layout),
             &settled.counts,

@@ -71,9 +71,9 @@ pub(super) fn of_batch(
                 "different events have the same key and sequence, so a fixed rule decided the winner; `sequence_by` \
                 should be unique within a key"
             }
-            Some(InputOrder::Ordered) => {
+            Some(InputOrder::Ordered | InputOrder::Numbered) => {
                 "a delete has the sequence of its row but other values, so it was taken for an update's old image and \
-                the row was kept; if such columns describe the event, add them to `except_column_list`"
+                the row was kept; if such events are real deletes, set `tied_deletes: delete`"
             }
             Some(InputOrder::Unordered | InputOrder::Seed) => {
                 "different events have the same key and sequence, and are in one batch without an order or include a \

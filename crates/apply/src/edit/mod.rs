@@ -33,6 +33,7 @@ use crate::merge::writing::feed_decision::{FeedDecision, FeedOutline, decide_fee
 use crate::merge::writing::open_files::OpenFiles;
 use crate::merge::writing::slice_output::Output;
 use crate::read::privacy::ledger::Ledger;
+use crate::read::row_order::OrderCounter;
 use crate::resources::spill::SpillDirectory;
 use crate::resources::spill::kept_batches::KeptBatches;
 use crate::table::progress::{self, StateManifest};
@@ -132,6 +133,7 @@ pub async fn edit(work: &Work, editor: &dyn RowEditor) -> Result<Manifest> {
         departures: KeptBatches::new(&directory, work.limits.list_bytes()),
         released: keys::Released::default(),
         appended: editor.replacement().map_or(0, |_| FIRST_REPLACING_ROW),
+        order: OrderCounter::of(work)?,
         checks: expectations::Checks::new(&table)?,
         is_exact: editor.is_exact(&work.resolved.spec)?,
         erased: Ledger::load_if_any(&work.root, &work.snapshot).await?,
@@ -162,6 +164,8 @@ struct Pass<'a> {
     released: keys::Released,
     /// The number of the next row in a table without a key.
     appended: u64,
+    /// Set if the table stores the order of its rows.
+    order: Option<OrderCounter>,
     checks: expectations::Checks,
     /// The answer of [`RowEditor::is_exact`].
     is_exact: bool,
@@ -252,6 +256,9 @@ impl Pass<'_> {
             .into_iter()
             .for_each(|warning| self.checks.warnings.push(warning));
         let mut counters = output.counters;
+        if let Some(order) = self.order.filter(|_| counters.inserted > 0) {
+            actions.push(Action::Domain(order.advanced(1)?));
+        }
         counters.events =
             counters.inserted + counters.updated + counters.unchanged + counters.deleted;
         Ok(Manifest {

@@ -4,12 +4,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use arrow::array::{
-    ArrayRef, BinaryArray, BooleanArray, DynComparator, RecordBatch, make_comparator,
+    ArrayRef, BinaryArray, BooleanArray, DynComparator, Int64Array, RecordBatch, make_comparator,
 };
 use arrow::buffer::BooleanBuffer;
-use arrow::compute::{SortOptions, filter_record_batch};
-use tidegate_change::Result;
+use arrow::compute::kernels::zip::zip;
+use arrow::compute::{SortOptions, filter_record_batch, is_not_null};
 use tidegate_change::spec::TableLayout;
+use tidegate_change::{Result, hidden};
 use tidegate_delta::cdc::change_type::{UPDATE_POSTIMAGE, UPDATE_PREIMAGE};
 use tidegate_merge::foreign::{ForeignRows, adopt};
 
@@ -35,9 +36,8 @@ impl Pass<'_> {
         if table.layout.position.is_some() {
             let (old, new) = (old.select(&changed)?, select(new, &changed)?);
             self.remove(&old)?;
-            self.forget(&old.rows).await?;
             self.record_updates(&old.rows, &new)?;
-            return self.write(&new, None).await;
+            return self.write(&new, Some(&old.rows)).await;
         }
         let moved = differing(
             &table.keys_of(&old.rows)?,
@@ -124,6 +124,11 @@ impl Pass<'_> {
         }
         let table = self.table;
         let none = RecordBatch::new_empty(Arc::clone(&table.file_schema));
+        // A row of an append table has no hidden state but its key and its order.
+        let (replaced, appended) = match table.layout.position {
+            Some(_) => (None, self.keys_and_order(rows.num_rows(), replaced)?),
+            None => (replaced, Vec::new()),
+        };
         let predecessors: Vec<_> = (0..)
             .take(rows.num_rows())
             .map(|row| replaced.map(|_| row))
@@ -138,15 +143,36 @@ impl Pass<'_> {
             ..table.layout.clone()
         };
         let mut columns = adopt(&layout, foreign)?.rows.columns().to_vec();
-        if table.layout.position.is_some() {
-            columns.push(self.next_positions(rows.num_rows()));
-        }
+        columns.extend(appended);
         let rows = RecordBatch::try_new(Arc::clone(&table.file_schema), columns).map_err(failed)?;
         let mut output = Output::default();
         output
             .write_rows(table, &self.files, &[(&rows, self.hashes(&rows)?)])
             .await?;
         self.output.take(output).await
+    }
+
+    /// An updated row keeps both. The new rows of a statement follow all earlier ones, and have no order among themselves.
+    fn keys_and_order(
+        &mut self,
+        count: usize,
+        replaced: Option<&RecordBatch>,
+    ) -> Result<Vec<ArrayRef>> {
+        let stored = |name| replaced.and_then(|rows| rows.column_by_name(name));
+        let keys = self.next_positions(count);
+        let Some((old_keys, order)) = stored(hidden::POSITION).zip(stored(hidden::ORDER)) else {
+            let number = self.order.map(|counter| counter.next);
+            return Ok(vec![
+                keys,
+                Arc::new(Int64Array::from_iter(std::iter::repeat_n(number, count))),
+            ]);
+        };
+        // Rows that another engine appended have no key.
+        let has_key = is_not_null(old_keys).map_err(failed)?;
+        Ok(vec![
+            zip(&has_key, old_keys, &keys).map_err(failed)?,
+            Arc::clone(order),
+        ])
     }
 
     /// Unique identities for rows of a table without a key: the edited version and a counter.

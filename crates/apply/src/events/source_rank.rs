@@ -46,6 +46,22 @@ impl SourceRank {
         events.iter().map(rank).collect()
     }
 
+    /// The ranks of some rows of a query: their numbers plus one. Empty if they have no numbers.
+    pub(crate) fn of_numbers(batch: &SourceBatch, events: &[u32]) -> Vec<Self> {
+        let Some(numbers) = &batch.origin.numbers else {
+            return Vec::new();
+        };
+        let rank = |event: &u32| {
+            let number = numbers
+                .is_valid(*event as usize)
+                .then(|| numbers.value(*event as usize));
+            Self(number.map_or(0, |number| {
+                (number.clamp(0, i64::MAX - 1).unsigned_abs() + 1) << 1
+            }))
+        };
+        events.iter().map(rank).collect()
+    }
+
     /// The number by which ranks compare.
     pub(crate) fn order(self) -> u64 {
         self.0 >> 1

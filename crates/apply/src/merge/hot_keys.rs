@@ -175,6 +175,9 @@ impl Condensing {
         check_key(table, rules, (&grouped, None), &stored)?;
         let mut merged = resolve(rules, &grouped, &stored)?;
         check_omitted_columns(table, (&grouped, None), &stored, &merged)?;
+        means.number_rows(&mut merged, &grouped, &|event| {
+            self.arrivals[event as usize]
+        })?;
         merged.counters = Counters {
             late: self.counters.late,
             duplicates: self.counters.duplicates,
@@ -187,6 +190,7 @@ impl Condensing {
             rejects: self.rejects,
             max_sequence: self.max_sequence,
             tie_example: self.tie_example,
+            old_images: merged.old_images,
         })
     }
 }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use tidegate_change::Result;
 use tidegate_change::sequence::SequenceBytes;
+use tidegate_change::source::OldImages;
 
 use crate::events::reject;
 use crate::merge::key_changes::KeyChanges;
@@ -24,6 +25,8 @@ pub(crate) struct Merged {
     pub max_sequence: Option<SequenceBytes>,
     /// The position of an event whose key has a tie.
     pub tie_example: Option<String>,
+    /// What the tied deletes have shown (R-T8).
+    pub old_images: OldImages,
     /// Unavailable values that could not be carried (R-K6).
     pub unresolved: u64,
     /// What became of key changes.
@@ -43,6 +46,7 @@ impl Merged {
             rejects: KeptBatches::new(directory, limits.list_bytes()),
             max_sequence: None,
             tie_example: None,
+            old_images: OldImages::default(),
             unresolved: 0,
             key_changes: KeyChanges::default(),
             departures: KeptBatches::new(directory, limits.list_bytes()),
@@ -56,6 +60,7 @@ impl Merged {
         }
         self.max_sequence = self.max_sequence.take().max(part.max_sequence);
         self.tie_example = self.tie_example.take().or(part.tie_example);
+        self.old_images.add(part.old_images);
         Ok(())
     }
 }

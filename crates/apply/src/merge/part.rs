@@ -12,6 +12,7 @@ use arrow::compute::cast;
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef, UInt8Type, UInt32Type, UInt64Type};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use tidegate_change::source::OldImages;
 use tidegate_change::{Error, IndexHash, Result};
 use tidegate_delta::dv::DeletionVector;
 use tidegate_index::{Change, FileKind};
@@ -49,6 +50,9 @@ pub(crate) struct PartialManifest {
     pub max_sequence: Value,
     /// The position of an event whose key has a tie.
     pub tie_example: Option<String>,
+    /// What the tied deletes have shown (R-T8).
+    #[serde(default)]
+    pub old_images: OldImages,
     /// Unavailable values that could not be carried (R-K6).
     pub unresolved: u64,
     /// What became of key changes.
@@ -93,6 +97,7 @@ impl MergePart {
             files: merged.output.files(),
             max_sequence: sequence_to_json(&self.table.view.encoder, merged.max_sequence.as_ref())?,
             tie_example: merged.tie_example.take(),
+            old_images: std::mem::take(&mut merged.old_images),
             unresolved: merged.unresolved,
             key_changes: std::mem::take(&mut merged.key_changes),
             downloaded_bytes: self.table.view.downloaded_bytes(),
@@ -148,6 +153,7 @@ impl Merged {
         let greatest = sequence_from_json(&table.view.encoder, &manifest.max_sequence)?;
         self.max_sequence = self.max_sequence.take().max(greatest);
         self.tie_example = self.tie_example.take().or(manifest.tie_example);
+        self.old_images.add(manifest.old_images);
         self.unresolved += manifest.unresolved;
         self.key_changes.add(manifest.key_changes);
         table.view.count_download(manifest.downloaded_bytes);

@@ -16,6 +16,7 @@ use tidegate_index::IndexManifest;
 use tidegate_merge::{MergeContext, MergeMode, MergeRules, SourceTruncates};
 use tidegate_privacy::masks::Masks;
 
+use crate::read::row_order::RowNumbering;
 use crate::read::settle::{Settled, known_or_empty};
 use crate::read::tie_plan::TiePlan;
 use crate::table::TableView;
@@ -111,6 +112,8 @@ pub(crate) struct Numbers {
     pub truncate_times: BTreeMap<SequenceBytes, i64>,
     /// How ties are broken.
     pub ties: TiePlan,
+    /// How the rows of an append table get their order.
+    pub numbering: Option<RowNumbering>,
     /// The source times after the batch.
     pub times: SourceTimes,
     /// The sequence of the batch's rows if it is a snapshot.
@@ -136,6 +139,7 @@ impl Numbers {
             horizon: sequence_from_json(encoder, &plan.horizon)?,
             truncate_times,
             ties: plan.settled.ties.clone(),
+            numbering: plan.settled.numbering,
             times,
             snapshot: sequence_from_json(encoder, &plan.settled.snapshot)?,
             is_correction: plan.settled.is_correction,
@@ -187,6 +191,7 @@ impl Numbers {
             horizon: self.horizon.clone(),
             now_ms: table.now_ms,
             input_order: self.ties.order,
+            tie_checks: self.ties.checks,
             event_columns: self.ties.event_columns.clone(),
         }
     }

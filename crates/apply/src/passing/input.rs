@@ -5,8 +5,6 @@
 
 use std::path::PathBuf;
 
-use aws_lc_rs::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
-use aws_lc_rs::rand::{SecureRandom, SystemRandom};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
@@ -14,7 +12,8 @@ use tidegate_change::{AttemptId, Digest, Error, Result};
 use tidegate_decode::FileFormat;
 use tidegate_delta::{TableRoot, names};
 
-use crate::work::{SourceFile, SourceInput};
+use super::sealing::{seal, unseal};
+use crate::work::{FileAdmission, SourceFile, SourceInput};
 
 #[derive(Debug, Serialize, Deserialize)]
 struct ListedSource {
@@ -25,14 +24,8 @@ struct ListedSource {
     path: Option<PathBuf>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     written_ms: Option<i64>,
-}
-
-/// A random key for kept input.
-///
-/// # Errors
-/// `INTERNAL` if the system has no random source.
-pub fn new_key() -> Result<Digest> {
-    random_bytes().map(Digest)
+    #[serde(default, skip_serializing_if = "FileAdmission::is_default")]
+    admission: FileAdmission,
 }
 
 /// Stores the sources of an attempt.
@@ -57,6 +50,7 @@ pub fn keep_input<'a>(
                 bytes: bytes.len(),
                 path: partitioned_path(source),
                 written_ms: source.written_ms,
+                admission: source.admission,
             });
         }
         let list = serde_json::to_vec(&list)
@@ -65,16 +59,7 @@ pub fn keep_input<'a>(
         content.extend_from_slice(&(list.len() as u64).to_le_bytes());
 
         let path = names::kept_input(attempt);
-        let nonce = random_bytes()?;
-        cipher(key)?
-            .seal_in_place_append_tag(
-                Nonce::assume_unique_for_key(nonce),
-                Aad::from(&path),
-                &mut content,
-            )
-            .map_err(|_| Error::internal("failed to encrypt a batch's input"))?;
-        content.extend_from_slice(&nonce);
-        root.write(&path, content).await
+        root.write(&path, seal(key, &path, content)?).await
     })
 }
 
@@ -93,7 +78,8 @@ impl KeptInput {
     pub async fn load(root: &TableRoot, attempt: AttemptId, key: Digest) -> Result<Self> {
         let path = names::kept_input(attempt);
         let sealed = root.read(&path).await?;
-        let (list, mut content) = unseal(&cipher(key)?, &path, sealed.into())
+        let (list, mut content) = unseal(key, &path, sealed.into())
+            .and_then(split_list)
             .ok_or_else(|| Error::corrupt(format!("failed to decrypt {path}")))?;
         let sources = list.into_iter().map(|source| SourceFile {
             name: source.name,
@@ -101,6 +87,8 @@ impl KeptInput {
             format: source.format,
             stamp: None,
             origin: source.path,
+            trace: None,
+            admission: source.admission,
             written_ms: source.written_ms,
         });
         Ok(Self {
@@ -109,22 +97,13 @@ impl KeptInput {
     }
 }
 
-fn unseal(
-    cipher: &LessSafeKey,
-    path: &str,
-    mut sealed: Vec<u8>,
-) -> Option<(Vec<ListedSource>, Bytes)> {
-    let (encrypted, nonce) = sealed.split_last_chunk_mut::<NONCE_LEN>()?;
-    let nonce = Nonce::assume_unique_for_key(*nonce);
-    let plain = cipher
-        .open_in_place(nonce, Aad::from(path), encrypted)
-        .ok()?;
+fn split_list(plain: Vec<u8>) -> Option<(Vec<ListedSource>, Bytes)> {
     let (rest, list_bytes) = plain.split_last_chunk()?;
     let list_bytes = usize::try_from(u64::from_le_bytes(*list_bytes)).ok()?;
     let list_start = rest.len().checked_sub(list_bytes)?;
     let list: Vec<ListedSource> = serde_json::from_slice(&rest[list_start..]).ok()?;
     let source_bytes: usize = list.iter().map(|source| source.bytes).sum();
-    (source_bytes == list_start).then(|| (list, sealed.into()))
+    (source_bytes == list_start).then(|| (list, plain.into()))
 }
 
 async fn read_whole(source: &SourceFile) -> Result<Bytes> {
@@ -146,20 +125,6 @@ fn partitioned_path(source: &SourceFile) -> Option<PathBuf> {
     (!source.partitions_above().is_empty()).then(|| path.to_owned())
 }
 
-fn cipher(key: Digest) -> Result<LessSafeKey> {
-    UnboundKey::new(&CHACHA20_POLY1305, &key.0)
-        .map(LessSafeKey::new)
-        .map_err(|_| Error::internal("invalid key for a batch's input"))
-}
-
-fn random_bytes<const N: usize>() -> Result<[u8; N]> {
-    let mut bytes = [0; N];
-    SystemRandom::new()
-        .fill(&mut bytes)
-        .map_err(|_| Error::internal("failed to read the system's random source"))?;
-    Ok(bytes)
-}
-
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
@@ -168,6 +133,7 @@ mod tests {
     use tidegate_change::Kind;
 
     use super::*;
+    use crate::passing::new_key;
 
     #[tokio::test]
     async fn input_returns_with_its_partitions_and_only_with_its_key() {
@@ -182,6 +148,8 @@ mod tests {
             stamp: None,
             origin: None,
             written_ms: None,
+            trace: None,
+            admission: FileAdmission::default(),
         };
         let sources = [
             source("a.csv", SourceInput::Path(path.clone())),

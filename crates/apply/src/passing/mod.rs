@@ -6,9 +6,11 @@
 
 mod branch;
 mod input;
+mod sealing;
 
 pub use branch::Branch;
-pub use input::{KeptInput, keep_input, new_key};
+pub use input::{KeptInput, keep_input};
+pub use sealing::{new_key, seal, unseal};
 
 use crate::read::settle::Settled;
 

@@ -1,25 +1,23 @@
 //! Cuts sources into chunks, and turns a chunk into classified events. Chunks are independent of each other.
 
-use std::fs::File;
-use std::path::Path;
 use std::sync::Arc;
 
-use arrow::array::RecordBatch;
+use arrow::array::{ArrayRef, RecordBatch};
 use arrow::datatypes::DataType;
-use tidegate_change::Error;
 use tidegate_change::Result;
 use tidegate_change::SourceBatch;
 use tidegate_change::key::CanonicalKeys;
 use tidegate_change::sequence::SequenceEncoder;
 use tidegate_change::source::InvalidEvent;
 use tidegate_change::spec::TableLayout;
-use tidegate_decode::{Chunk, Chunks, DecodePlan, Findings, Input};
+use tidegate_decode::{Chunk, Chunks, DecodePlan, Findings};
 use tidegate_decode::{NamedInput, open_part, open_rows};
 use tidegate_merge::EventKind;
 use tidegate_privacy::guard::{Guard, ValidChanges, VersionSample, VersionSampler};
 
 use super::former_keys::FormerPlan;
-use super::privacy::erased::ErasedKeys;
+use super::privacy::erased::{ErasedKeys, EventSource};
+use super::row_order::RankSpan;
 use super::settle::known_or_empty;
 use super::spec::ReadSpec;
 use super::summary::ReadSummary;
@@ -33,7 +31,7 @@ use crate::read::deliveries::twins;
 use crate::read::privacy::masks::load_masks;
 use crate::resources::limits::Limits;
 use crate::resources::spill::SpillDirectory;
-use crate::work::SourceInput;
+use crate::work::{FileAdmission, SourceInput};
 
 /// What classifying events needs.
 pub(crate) struct Classifying {
@@ -50,6 +48,7 @@ pub(crate) struct SourceChunk {
     pub source: u32,
     /// The position of its source, or of its part of one, among those of the task.
     pub position: usize,
+    pub admission: FileAdmission,
     pub chunk: Chunk,
 }
 
@@ -144,7 +143,14 @@ fn open_source(
     if let SourceInput::Rows(rows) = &source.source.input {
         return open_rows(plan, &source.source.name, rows);
     }
-    open_part(plan, named_input(source)?, source.part, directory.path())
+    let chunks = open_part(plan, named_input(source)?, source.part, directory.path())?;
+    let applied_bytes = source.source.admission.applied_bytes;
+    if applied_bytes == 0 {
+        return Ok(chunks);
+    }
+    let mut applied = named_input(source)?;
+    applied.input = applied.input.start(applied_bytes)?;
+    chunks.after(open_part(plan, applied, None, directory.path())?)
 }
 
 /// Opens a source, which downloads it if it is an object.
@@ -153,19 +159,12 @@ fn open_source(
 /// Failures of the disk or the store.
 pub(crate) fn named_input<'a>(own: &NumberedSource<'a>) -> Result<NamedInput<'a>> {
     let source = own.source;
-    let open = |path: &Path| File::open(path).map_err(|e| Error::io(&source.name, e));
-    let input = match &source.input {
-        SourceInput::Object(object) => Input::File(open(&object.fetch()?)?),
-        SourceInput::Rows(rows) => Input::Bytes(rows.to_stream()?.into()),
-        SourceInput::Bytes(bytes) => Input::Bytes(bytes.clone()),
-        SourceInput::Path(path) | SourceInput::Shared(path) => Input::File(open(path)?),
-    };
     Ok(NamedInput {
         name: &source.name,
         format: source.format,
         path: source.partition_path(),
         bytes: source.input.bytes().unwrap_or_default(),
-        input,
+        input: source.open()?,
     })
 }
 
@@ -227,20 +226,31 @@ pub(crate) fn decode(
             findings,
             warnings,
             fingerprint,
+            edges,
             ..
         } = &mut own.summary;
         classifier.check_operation_columns(&batch, findings, spec.established, warnings)?;
         if let Some((former, keys)) = former.as_mut().zip(classified.keys.first_mut()) {
             former.replace(keys, &classified.rows);
         }
-        spec.deliveries
+        spec.repeats.identify(&batch, &mut classified, edges);
+        let untagged = spec
+            .deliveries
             .identify(chunk.source, &mut classified.keys, fingerprint);
         if let Some((sampler, unmasked)) = known.sampler.as_ref().zip(unmasked.as_ref()) {
             let changes = valid_changes(chunk.source, &batch, unmasked, &classified);
             own.versions.merge(sampler.sample(&changes)?);
         }
-        let part = known.events(chunk.source, (&batch, &mut classified), &mut own.summary)?;
+        let part = known.events(
+            (chunk, untagged),
+            (&batch, &mut classified),
+            &mut own.summary,
+        )?;
         let part = spec.as_snapshot_rows(part)?;
+        if known.layout.position.is_some() {
+            let ranks = part.places.ranks.iter().map(|rank| rank.order());
+            own.summary.ranks = ranks.fold(own.summary.ranks, RankSpan::with);
+        }
         own.summary
             .take_classified(&classified, &part, &known.encoder, on_invalid)?;
         own.rejects.extend(rejects_of(&classified.rejects)?);
@@ -250,14 +260,14 @@ pub(crate) fn decode(
 }
 
 impl Classifying {
-    /// The classified events, without those of erased keys.
+    /// The classified events, without those of erased keys. `untagged` are their keys before they got a file's tag.
     fn events(
         &self,
-        source: u32,
+        (chunk, untagged): (&SourceChunk, Option<ArrayRef>),
         (batch, classified): (&SourceBatch, &mut Classified),
         summary: &mut ReadSummary,
     ) -> Result<EventPart> {
-        let part = events_of(source, classified)?.with_clues(batch, &self.layout)?;
+        let part = events_of(chunk.source, classified)?.with_clues(batch, &self.layout)?;
         let twins = self
             .layout
             .position
@@ -266,7 +276,11 @@ impl Classifying {
         classified.warnings.extend(twins);
         match &self.erased {
             Some(erased) => erased.filter(
-                source,
+                &EventSource {
+                    number: chunk.source,
+                    untagged,
+                    is_repeat: chunk.admission.is_repeat,
+                },
                 part,
                 (batch, classified),
                 &self.encoder,

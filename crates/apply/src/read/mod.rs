@@ -20,6 +20,7 @@ mod mismatch;
 pub(crate) mod order;
 pub(crate) mod privacy;
 mod resyncs;
+pub(crate) mod row_order;
 pub(crate) mod scope;
 mod seed;
 pub(crate) mod settle;
@@ -218,6 +219,7 @@ impl<'a> Round<'a> {
         let chunk = SourceChunk {
             source: source.number,
             position: 0,
+            admission: source.source.admission,
             chunk: chunk?,
         };
         let classifying = Some(&kept.classifying);
@@ -256,6 +258,7 @@ impl<'a> Round<'a> {
             pending.push(SourceChunk {
                 source: source.number,
                 position: self.summaries.len() - 1,
+                admission: source.source.admission,
                 chunk: chunk.map_err(|error| self.explained(error, source.source))?,
             });
             self.open = Some((source, chunks));

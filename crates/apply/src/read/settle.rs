@@ -16,6 +16,7 @@ use tidegate_privacy::guard::guard_columns;
 use super::mismatch::explained;
 use super::privacy;
 use super::resyncs;
+use super::row_order::RowNumbering;
 use super::source_changes;
 use super::text_sequence::{self, TextOrder};
 use crate::events::reject::refusal;
@@ -68,6 +69,9 @@ pub struct Settled {
     /// How ties are broken.
     #[serde(default)]
     pub ties: TiePlan,
+    /// How the rows of an append table get their order.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) numbering: Option<RowNumbering>,
     /// Which payload columns some source carries, in table order (R-N5).
     pub carried: Vec<bool>,
     /// Whether a key change leaves a column open that its old key may fill (R-K6).
@@ -224,6 +228,12 @@ fn conclude(
             });
         }
     }
+    if let Some(repeats) = spec.repeats.refined(&all.edges) {
+        return read_again(ReadSpec {
+            repeats,
+            ..spec.clone()
+        });
+    }
     let mut domains = match spec.deliveries.compare(files, &mut all.warnings)? {
         Comparison::ReadAgain(deliveries) => {
             let spec = spec.clone();
@@ -231,6 +241,7 @@ fn conclude(
         }
         Comparison::Final(domains) => domains,
     };
+    domains.extend(spec.repeats.domain(std::mem::take(&mut all.edges))?);
     let private = privacy::domains(spec, ledger.as_deref(), findings, &mut all)?;
     domains.extend(private);
     domains.extend(spec.sequences.mark_checked(&all.forms));
@@ -249,6 +260,9 @@ fn conclude(
         domains,
         accepted: spec.accepted.clone(),
         ties: TiePlan::new(spec, &layout, &all.warnings)?,
+        numbering: spec
+            .numbering
+            .map(|numbering| numbering.with_ranks(all.ranks)),
         carried: all.carried,
         has_open_changes: all.has_open_changes,
         truncates: all.truncates,

@@ -84,7 +84,7 @@ impl ReadSpec {
             let bytes = SequenceBytes::from_row(encoder.encode(&version)?.row(0));
             let order = Some(bytes).cmp(&sequence_from_json(&encoder, &progress.watermark)?);
             // The scopes of one export share its version.
-            if order.is_lt() || (order.is_eq() && snapshot.scope.is_none()) {
+            if (order.is_lt() && !snapshot.may_lag) || (order.is_eq() && snapshot.scope.is_none()) {
                 let (name, last, found) =
                     (&spec.name, progress.watermark, json::value_at(&version, 0)?);
                 let message = format!(

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use arrow::datatypes::{DataType, Field};
 use serde::{Deserialize, Serialize};
-use tidegate_change::source::InputOrder;
+use tidegate_change::source::{InputOrder, TieChecks};
 use tidegate_change::spec::{ResolvedSpec, SourceFormat, TableLayout};
 use tidegate_change::{AcceptedCauses, ExpectationReport, Warning, Warnings};
 use tidegate_change::{capture, types};
@@ -17,8 +17,10 @@ use tidegate_privacy::row_ids::RecordIdentity;
 
 use super::order::ReadOrder;
 use super::privacy;
+use super::row_order::RowNumbering;
 use super::text_sequence::{self, StoredSequences};
 use crate::read::deliveries::Deliveries;
+use crate::read::deliveries::repeats::RepeatedRecords;
 use crate::read::privacy::ledger::Ledger;
 use crate::read::privacy::masks::{MASK_DOMAIN, load_masks};
 use crate::table::progress;
@@ -53,6 +55,17 @@ pub struct ReadSpec {
     pub(crate) stored: Option<Box<ResolvedSpec>>,
     #[serde(default)]
     pub(crate) deliveries: Deliveries,
+    #[serde(default)]
+    pub(crate) repeats: RepeatedRecords,
+    /// Whether the events have numbers that the table uses.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) reads_numbers: bool,
+    /// Only the node that settles needs it.
+    #[serde(skip)]
+    pub(crate) numbering: Option<RowNumbering>,
+    /// None before protocol 13. Only the node that settles needs them.
+    #[serde(skip)]
+    pub(crate) tie_checks: Option<TieChecks>,
     /// Only the node that settles needs it.
     #[serde(skip)]
     pub(crate) ddl: DdlMemory,
@@ -151,6 +164,10 @@ impl ReadSpec {
                 .then(|| progress::index_of(&work.snapshot).seed()),
             stored_masks: stored,
             deliveries: Deliveries::load(work).await?,
+            repeats: RepeatedRecords::load(work)?,
+            reads_numbers: work.keeps_order && work.input_order == InputOrder::Numbered,
+            numbering: RowNumbering::of(work)?,
+            tie_checks: super::tie_plan::checks(work, can_stop(work)),
             ddl: work.snapshot.domain(DDL_DOMAIN)?,
             input_order: super::tie_plan::input_order(work),
             accepted: can_stop(work).then(|| work.accepted.clone()),
@@ -194,6 +211,10 @@ impl ReadSpec {
             established: (!first).then_some(resolved.columns.len()),
             stored: (!first).then(|| Box::new(resolved.clone())),
             deliveries: Deliveries::default(),
+            repeats: RepeatedRecords::default(),
+            reads_numbers: false,
+            numbering: None,
+            tie_checks: None,
             ddl: DdlMemory::default(),
             has_safe_defaults: true,
             input_order: None,

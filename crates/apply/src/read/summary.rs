@@ -16,6 +16,8 @@ use tidegate_privacy::guard::VersionSample;
 use crate::events::event_part::EventPart;
 use crate::read::classify::Classified;
 use crate::read::deliveries::Fingerprint;
+use crate::read::deliveries::repeats::ChunkEdges;
+use crate::read::row_order::RankSpan;
 use crate::read::text_sequence::SequenceForms;
 
 /// What a source holds, events apart.
@@ -28,6 +30,12 @@ pub(crate) struct ReadSummary {
     /// Append tables only.
     #[serde(default)]
     pub(crate) fingerprint: Fingerprint,
+    /// Append tables only.
+    #[serde(default, skip_serializing_if = "ChunkEdges::is_empty")]
+    pub(crate) edges: ChunkEdges,
+    /// Append tables only: the ranks of numbered events.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) ranks: Option<RankSpan>,
     /// Whether events were left out, because the findings say that the source will be read again.
     pub is_in_vain: bool,
     /// Records that are no row events, by class.
@@ -217,6 +225,8 @@ impl ReadSummary {
     pub(crate) fn merge(&mut self, other: Self) -> Result<()> {
         self.findings.merge(other.findings)?;
         self.fingerprint.merge(other.fingerprint);
+        self.edges.merge(other.edges);
+        self.ranks = RankSpan::join(self.ranks, other.ranks);
         self.is_in_vain |= other.is_in_vain;
         for (class, count) in other.other {
             *self.other.entry(class).or_default() += count;

@@ -1,7 +1,7 @@
 //! Decides whether the source's order breaks the ties of a batch (R-T7).
 
 use serde::{Deserialize, Serialize};
-use tidegate_change::source::InputOrder;
+use tidegate_change::source::{InputOrder, TieChecks};
 use tidegate_change::spec::{SourceFormat, TableLayout, TableMode};
 use tidegate_change::{Result, WarningCode, Warnings};
 use tidegate_decode::is_load_file;
@@ -19,6 +19,9 @@ pub struct TiePlan {
     pub order: Option<InputOrder>,
     /// The columns that describe an event rather than its row (R-T8).
     pub event_columns: Vec<String>,
+    /// What else holds for them.
+    #[serde(default)]
+    pub checks: TieChecks,
 }
 
 /// The order of a batch's input, if its table uses that.
@@ -29,13 +32,12 @@ pub(super) fn input_order(work: &Work) -> Option<InputOrder> {
         return Some(InputOrder::Unordered);
     }
     // A resync has its own rule (R-P7). A Delta source sends a rewritten row as a delete and an insert in any order.
-    // The digits that a truncated sequence has lost may contradict the order of arrival.
     let uses_order = spec.follows_changes()
         && spec.sequence_by.is_some()
         && !spec.ties().is_by_value()
         && work.source_snapshot.is_none()
         && spec.source.format != SourceFormat::Delta
-        && !work.snapshot.domains.contains_key(Domain::Truncated);
+        && (work.keeps_order || !work.snapshot.domains.contains_key(Domain::Truncated));
     // A full load precedes the changes of DMS, even if its files arrive after theirs.
     let is_load = spec.source.format == SourceFormat::Dms
         && !work.sources.is_empty()
@@ -44,6 +46,22 @@ pub(super) fn input_order(work: &Work) -> Option<InputOrder> {
         InputOrder::Seed => InputOrder::Unordered,
         _ if is_load => InputOrder::Overtaken,
         order => order,
+    })
+}
+
+/// The checks of a batch whose events may be ordered; None before protocol 13.
+pub(super) fn checks(work: &Work, can_stop: bool) -> Option<TieChecks> {
+    let (spec, domains) = (&work.resolved.spec, &work.snapshot.domains);
+    let mut names = work.sources.iter().map(|source| source.name.as_str());
+    work.keeps_order.then(|| TieChecks {
+        refuses_unordered: can_stop,
+        // An envelope says what a delete is.
+        judges_deletes: can_stop
+            && spec.tied_deletes.is_none()
+            && !spec.source.format.has_envelope()
+            && !domains.contains_key(Domain::SendsOldImages),
+        is_truncated: domains.contains_key(Domain::Truncated),
+        has_load: spec.source.format == SourceFormat::Dms && names.any(is_load_file),
     })
 }
 
@@ -56,7 +74,10 @@ impl TiePlan {
         let spec = &read.resolved.spec;
         let mut warnings = warnings.as_slice().iter();
         let is_truncated = warnings.any(|own| own.is(WarningCode::SequenceTruncated));
-        let Some(mut order) = read.input_order.filter(|_| !is_truncated) else {
+        let Some(mut order) = read
+            .input_order
+            .filter(|_| !is_truncated || read.tie_checks.is_some())
+        else {
             return Ok(Self::default());
         };
         let mut event_columns: Vec<String> =
@@ -72,10 +93,23 @@ impl TiePlan {
             .source
             .iter()
             .any(|own| own.column.name == CHANGE_TYPE);
-        if is_feed && order == InputOrder::Ordered {
+        let mut sequence = spec.sequence_by.iter().flat_map(|by| by.names());
+        let is_by_commit = sequence.any(|name| name.starts_with("_commit_"));
+        if is_feed
+            && (order == InputOrder::Ordered || (order == InputOrder::Numbered && is_by_commit))
+        {
             order = InputOrder::Unordered;
         }
+
+        let checks = read.tie_checks.unwrap_or_default();
+        let is_ordered = matches!(order, InputOrder::Ordered | InputOrder::Numbered);
         Ok(Self {
+            checks: TieChecks {
+                refuses_unordered: checks.refuses_unordered && order == InputOrder::Numbered,
+                judges_deletes: checks.judges_deletes && is_ordered,
+                is_truncated: checks.is_truncated || is_truncated,
+                has_load: checks.has_load && order == InputOrder::Ordered,
+            },
             order: Some(order),
             event_columns,
         })

@@ -141,6 +141,22 @@ pub fn with_digest(key: &[u8], digest: u64) -> Option<Vec<u8>> {
     )
 }
 
+/// The key of an event whose position and values an earlier event of its transaction has too.
+#[must_use]
+pub fn with_number(key: &[u8], number: i64) -> Vec<u8> {
+    let (position, digest) = key.split_at(key.len().saturating_sub(size_of::<u64>()));
+    let mut numbered = position.to_vec();
+    write_integer(number, &mut numbered);
+    numbered.extend_from_slice(digest);
+    numbered
+}
+
+/// Whether a key has a position of the source's own log.
+#[must_use]
+pub fn is_of_log(key: &[u8]) -> bool {
+    key.first() == Some(&LOG)
+}
+
 /// The key of a record that is identified by its file.
 #[derive(Clone, Copy, Debug)]
 pub struct FileKey<'a> {
@@ -173,6 +189,22 @@ impl<'a> FileKey<'a> {
         xxhash_rust::xxh3::xxh3_64(
             &(u128::from(self.record) << 64 | u128::from(self.digest)).to_le_bytes(),
         )
+    }
+
+    /// Starts the keys of the records of a file with this name.
+    #[must_use]
+    pub fn prefix_of(name: &str) -> Vec<u8> {
+        let mut prefix = vec![FILE];
+        write_text(name, &mut prefix);
+        prefix
+    }
+
+    /// Replaces `key` by the key that the record has in the file with this [prefix](Self::prefix_of).
+    pub fn write_under(&self, prefix: &[u8], key: &mut Vec<u8>) {
+        key.clear();
+        key.extend_from_slice(prefix);
+        write_integer(self.record.cast_signed(), key);
+        key.extend_from_slice(&self.digest.to_be_bytes());
     }
 
     /// The key with a salt added to its digest.

@@ -36,6 +36,7 @@ fn batch(columns: Vec<(&str, ArrayRef)>, file: &str, row: u64) -> SourceBatch {
             partitions: None,
             offsets: None,
             transactions: None,
+            numbers: None,
             records: None,
         },
         invalid: Vec::new(),

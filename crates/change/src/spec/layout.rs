@@ -394,8 +394,10 @@ impl TableLayout {
         );
         let history = self.history.iter().flat_map(HistoryLayout::hidden_fields);
         fields.extend(history.map(Arc::new));
-        let position = self.position.iter();
-        fields.extend(position.map(|c| Arc::new(Field::new(&c.name, c.data_type.clone(), true))));
+        if let Some(position) = &self.position {
+            let key = Field::new(&position.name, position.data_type.clone(), true);
+            fields.extend([key, Field::new(hidden::ORDER, DataType::Int64, true)].map(Arc::new));
+        }
         Arc::new(Schema::new(fields))
     }
 

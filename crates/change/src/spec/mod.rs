@@ -29,9 +29,9 @@ pub use duration::{Retention, parse_duration_ms};
 pub use expectations::Expectation;
 pub use layout::{ResolvedSpec, SOURCE_TABLE, TableLayout};
 pub use options::{
-    AbsentFields, Buckets, ColumnMapping, DeleteMode, Dialect, FeedMode, IgnoreNull, LatePolicy,
-    MaintenanceMode, OnInvalid, OnTruncate, OnUnrepresentable, OnViolation, OneOrMany, ScdType,
-    SchemaEvolution, TableMode, Ties, TimestampEncoding,
+    AbsentFields, Buckets, ColumnMapping, DeleteMeaning, DeleteMode, Dialect, FeedMode, IgnoreNull,
+    LatePolicy, MaintenanceMode, OnInvalid, OnTruncate, OnUnrepresentable, OnViolation, OneOrMany,
+    ScdType, SchemaEvolution, TableMode, Ties, TimestampEncoding,
 };
 pub use privacy::hidden_columns::{HiddenColumns, Hiding};
 pub use privacy::hide_request::HideRequest;
@@ -169,6 +169,11 @@ pub struct TableSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Ties")]
     pub ties: Option<Ties>,
+    /// What a delete means if it has the sequence of its row, but other values. By default, it is an old image if the
+    /// source is known to send those, and otherwise it stops the table.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "DeleteMeaning")]
+    pub tied_deletes: Option<DeleteMeaning>,
     /// Columns whose values are hashed or removed before they are stored.
     #[serde(default, skip_serializing_if = "std::collections::BTreeMap::is_empty")]
     #[serde(deserialize_with = "privacy::masks::deserialize")]

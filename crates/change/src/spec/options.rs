@@ -301,6 +301,16 @@ impl Ties {
     }
 }
 
+/// What a delete means if it has the sequence of its row, but other values (R-T8).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum DeleteMeaning {
+    /// It deletes the row.
+    Delete,
+    /// It holds the values from before an update, so the row stays.
+    OldImage,
+}
+
 /// How the change feed is kept.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub enum FeedMode {

@@ -24,11 +24,15 @@ impl CauseKind {
     /// These codes report a fact. A guess that is often false must not be listed. Each needs a row in the test of remedies.
     pub(super) fn of(code: &str) -> Option<Self> {
         match WarningCode::from_name(code)? {
-            WarningCode::ColumnReused
+            WarningCode::ChangedFile
+            | WarningCode::ColumnReused
             | WarningCode::ColumnSplit
+            | WarningCode::FileRowsDeleted
             | WarningCode::IncompleteExport
+            | WarningCode::LateHistory
             | WarningCode::OffsetOrder
             | WarningCode::PartialRecord
+            | WarningCode::RepeatedExport
             | WarningCode::StaleValues => Some(Self::Event),
             WarningCode::CompactedDeletes
             | WarningCode::IncompleteHistory

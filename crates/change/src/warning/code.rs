@@ -23,6 +23,9 @@ crate::codes::documented_codes! {
     /// A foreign key changes rows of a MySQL table without logging them, and the mirror cannot find those rows or the
     /// account cannot see the key. It ends when the whole table has been compared, or is copied without that foreign key.
     CascadeNotLogged = "CASCADE_NOT_LOGGED";
+    /// A file has changed since it was applied, and the table cannot replace its earlier rows. It stops the table. To skip
+    /// the file, move it out of the source. To apply it, delete those rows and accept this.
+    ChangedFile = "CHANGED_FILE";
     /// A column was renamed or dropped, following the source's DDL. Update specs and queries. It also reports equal
     /// consecutive SCD 2 versions after a drop or merge, and an inferred integer that became a double.
     ColumnChanged = "COLUMN_CHANGED";
@@ -50,6 +53,9 @@ crate::codes::documented_codes! {
     CompactedDeletes = "COMPACTED_DELETES";
     /// An SCD 2 table reads a compacted topic, so versions are missing or end too early.
     CompactedHistory = "COMPACTED_HISTORY";
+    /// Release 0.8 kept loading files after a `COPY INTO` statement had ended, and the upgrade has ended that. Run the
+    /// statement on a schedule, or create the flow that the warning names. Neither loads a file twice.
+    CopyFlowEnded = "COPY_FLOW_ENDED";
     /// A pipeline commits so often to a large table that deletion vectors and the Delta log are expensive to store. Set
     /// `trigger.max_interval`, which ends the warning. To keep the latency and accept the cost, set it to
     /// `trigger.interval`.
@@ -91,10 +97,13 @@ crate::codes::documented_codes! {
     /// A restore, replacement or alter wrote no change files despite `change_data_feed: true`, so delta-rs can
     /// [misread that version](../table-format.md#change-feed). Reload the consumers that use it, if you have any.
     FeedNotPortable = "FEED_NOT_PORTABLE";
+    /// `apply` would skip a file, but a statement has deleted all its rows. It stops the table. Load the file again with
+    /// `--force`, or accept that its rows stay deleted. For a staging table, accept it with `--always`.
+    FileRowsDeleted = "FILE_ROWS_DELETED";
     /// DMS files were skipped because their directory is another table's. Check `source.table`, or use a pipeline.
     FilesSkipped = "FILES_SKIPPED";
-    /// A file repeats records of an earlier file of its name, and they were appended again. Or the table has rows of
-    /// that name without checksums, so records are compared one by one.
+    /// Input repeats records that an earlier release applied under its name, or that came without a path, and they were
+    /// appended again. Or the table has rows of that name without checksums, so records are compared one by one.
     FileNameReused = "FILE_NAME_REUSED";
     /// Earlier versions, rejects or row ids of the table may hold values of hidden columns, or digests of them. Run
     /// `tidegate table hide TABLE` to remove them.
@@ -133,6 +142,9 @@ crate::codes::documented_codes! {
     /// A full export was skipped, because it arrived, changed or was still incomplete after a later one had arrived. To
     /// apply it, give it a later version.
     LateExport = "LATE_EXPORT";
+    /// A full export arrived or changed after a later one, so an SCD type 2 table would lack its row versions. It stops the
+    /// table. Load the table again from all exports, or accept that the export is skipped.
+    LateHistory = "LATE_HISTORY";
     /// Spark wrote timestamps before 1900 in its legacy calendar and an unknown or non-UTC time zone, so they may be
     /// off by minutes or a day. It stops the table. Rewrite the files in `CORRECTED` mode.
     LegacyCalendar = "LEGACY_CALENDAR";
@@ -207,6 +219,9 @@ crate::codes::documented_codes! {
     /// A batch job was applied after batches that were submitted later, in a table whose rules depend on that order.
     /// Compare the table with its source.
     Reordered = "REORDERED";
+    /// New files of a batch id repeat most records of its earlier files, which are gone. It stops an append table. Delete
+    /// the earlier rows and pass `--force`, or accept that the new files are added.
+    RepeatedExport = "REPEATED_EXPORT";
     /// Spark repeated a committed write with another number of rows, and the replay was skipped. Rows may be missing.
     /// Write them again under a new checkpoint or `batch_id`. Any client also gets this warning if the secret of a table's
     /// input digests was lost, because Tidegate then cannot compare a repeated batch with the first one.

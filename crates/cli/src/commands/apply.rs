@@ -33,10 +33,10 @@ pub(crate) struct Arguments {
     /// Input format. Detected from content and file name by default, as are gzip and zstd.
     #[arg(long, value_name = "FORMAT", value_parser = ["jsonl", "csv", "parquet", "avro"])]
     pub(crate) format: Option<String>,
-    /// Apply the input even if it was applied before.
+    /// Load the files again whose rows were deleted. Without such files and without a batch id, load all files again.
     #[arg(long)]
     pub(crate) force: bool,
-    /// If the batch id was applied before with this option, apply only the files that are new or changed.
+    /// If the batch id was applied before, apply only the files that are new or changed.
     #[arg(long, requires = "batch_id")]
     pub(crate) new_files: bool,
     /// Report the result without committing it.

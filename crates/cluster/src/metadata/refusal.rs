@@ -114,9 +114,8 @@ impl Refusal {
             return Error::new(self.code(), message).with_hint(producers::limit_hint(table));
         }
         if matches!(self, Self::BatchMismatch { .. }) {
-            return Error::new(self.code(), message).with_hint(
-                "apply only what is new, under another id; a batch with `new_files` from its first run can take late files",
-            );
+            return Error::new(self.code(), message)
+                .with_hint("to apply only what is new, pass `new_files`, or use another id");
         }
         if !matches!(self, Self::Quarantined { .. }) {
             return Error::new(self.code(), message);

@@ -13,8 +13,9 @@
 //! ```
 //!
 //! The floor holds for all keys and never ends, because a producer that resends old changes may be mistaken for this
-//! case. All that it resends is then applied again in order, which ends with the same rows. Files have no order to rely
-//! on, so they get a warning.
+//! case. All that it resends is then applied again in order, which ends with the same rows. Within one second, the lines of a
+//! Maxwell file count as offsets, because `xid` is all that contradicts them. Otherwise, files have no order to rely on, so
+//! they get a warning.
 
 use std::collections::{HashMap, HashSet, VecDeque};
 
@@ -51,6 +52,9 @@ pub(super) struct DatedChange {
     /// A digest of its topic and partition, and its offset.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     record: Option<(u64, i64)>,
+    /// Whether `record` is a digest of its file's name, and its number there.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_in_file: bool,
 }
 
 impl DatedChange {
@@ -59,6 +63,7 @@ impl DatedChange {
         entry: &LogEntry<'_>,
         delivery: &Delivery,
         (place, topic): (&Place, Option<&str>),
+        file: &str,
     ) -> Option<Self> {
         use Member::{Null, Number};
         let date = match (entry.kind, entry.log) {
@@ -70,17 +75,27 @@ impl DatedChange {
         };
         let partition = place.partition.unwrap_or(0).cast_unsigned();
         let stream = topic.map(|topic| Digests::chain(partition, topic.as_bytes()));
+        let is_in_file = entry.kind == PositionKind::Maxwell && place.offset.is_none();
+        let line = || (Digests::chain(0, file.as_bytes()), place.row.cast_signed());
         Some(Self {
+            is_in_file,
             key: delivery.digests.key,
             position: delivery.position,
             date,
             partition: delivery.partition.filter(|_| entry.is_clock),
-            record: stream.zip(place.offset),
+            record: stream.zip(place.offset).or_else(|| is_in_file.then(line)),
         })
     }
 
     fn stream(&self) -> Option<u64> {
-        self.record.map(|(stream, _)| stream)
+        self.record
+            .filter(|_| !self.is_in_file)
+            .map(|(stream, _)| stream)
+    }
+
+    /// Whether its place decides against a change with this later date.
+    fn follows_place(&self, date: StatementDate) -> bool {
+        !self.is_in_file || self.date.first() == date.first()
     }
 
     /// What a resent change has in common with its original.
@@ -95,6 +110,9 @@ pub(super) struct DateFloor {
     stream: u64,
     offset: i64,
     date: StatementDate,
+    /// A floor of a file ends with its batch.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_in_file: bool,
 }
 
 /// The floors by partition and offset. Within a partition, their dates ascend.
@@ -108,7 +126,8 @@ impl DateFloors {
         floors.sort_unstable();
         floors.dedup_by(|next, kept| next.stream == kept.stream && next.date <= kept.date);
         let partitions = floors.chunk_by(|a, b| a.stream == b.stream);
-        self.0.extend(partitions.filter_map(<[DateFloor]>::last));
+        let last = partitions.filter_map(<[DateFloor]>::last);
+        self.0.extend(last.filter(|floor| !floor.is_in_file));
         Self(floors)
     }
 
@@ -121,6 +140,7 @@ impl DateFloors {
             .0
             .partition_point(|own| (own.stream, own.offset) <= (stream, offset));
         let floor = before.checked_sub(1).and_then(|at| self.0.get(at));
+        let floor = floor.filter(|floor| change.follows_place(floor.date));
         let Some(floor) = floor.filter(|own| own.stream == stream && own.date >= change.date)
         else {
             return;
@@ -152,7 +172,14 @@ impl MisorderedChanges {
     }
 
     fn add(&mut self, change: &DatedChange, overtaker: &DatedChange, at: impl FnOnce() -> FoundAt) {
-        let records = change.record.zip(overtaker.record);
+        let record = change
+            .record
+            .filter(|_| change.follows_place(overtaker.date));
+        // A later file may have the name of an earlier one.
+        let earlier = overtaker
+            .record
+            .filter(|earlier| !change.is_in_file || Some(*earlier) < record);
+        let records = record.zip(earlier);
         let Some(((stream, offset), (_, earlier))) = records.filter(|(a, b)| a.0 == b.0) else {
             self.first_lost.get_or_insert_with(at);
             return;
@@ -165,6 +192,7 @@ impl MisorderedChanges {
                 stream,
                 offset,
                 date,
+                is_in_file: change.is_in_file,
             });
         }
     }

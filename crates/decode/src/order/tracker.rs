@@ -213,7 +213,7 @@ impl<'p> Tracker<'p> {
         let mut position = self.log_position(entry, place);
         if entry.role == Role::Change && entry.kind.can_share() && position.is_known() {
             let delivery = self.delivery(entry, place, digests());
-            let dated = DatedChange::of(entry, &delivery, (place, topic));
+            let dated = DatedChange::of(entry, &delivery, (place, topic), &self.file.name);
             if let Some(change) = dated {
                 let at = || FoundAt {
                     file: Arc::clone(&self.file.name),

@@ -229,6 +229,11 @@ pub(crate) struct ParquetCutter {
 }
 
 impl ParquetCutter {
+    /// The file, whose sizes have been checked.
+    pub(crate) fn into_file(self) -> ParquetFile {
+        self.file
+    }
+
     /// Cuts some row groups, or all.
     pub(crate) fn new(input: Input, groups: Option<Range<usize>>) -> Result<Self> {
         let file = ParquetFile::open(input)?;

@@ -11,10 +11,14 @@ use std::collections::HashSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
-use arrow::array::{ArrayRef, RecordBatch};
-use arrow::datatypes::{DataType, Fields};
+use arrow::array::{Array, ArrayRef, AsArray, Int64Array, RecordBatch};
+use arrow::datatypes::{DataType, Fields, Int64Type};
 use parquet::arrow::ProjectionMask;
-use parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder;
+use parquet::arrow::arrow_reader::{
+    ParquetRecordBatchReaderBuilder, RowSelection, RowSelectionPolicy,
+};
+use tidegate_change::hidden;
+use tidegate_change::position::content_digests;
 use tidegate_change::source::{Place, RawRecords};
 use tidegate_change::{Code, Error, Result, Warning, WarningCode, Warnings, json};
 
@@ -25,6 +29,7 @@ pub(crate) use file::{GroupRows, ParquetCutter, ParquetFile, ReadAt};
 use crate::chunk::Chunk;
 use crate::column::single;
 use crate::findings::FieldOrder;
+use crate::input::Input;
 use crate::plan::{DecodePlan, Decoded};
 use crate::records::RecordSource;
 use crate::rows::{BATCH_EVENTS, Cell, Event, Rows};
@@ -60,11 +65,19 @@ pub(crate) fn decode(
     guarded(|| {
         let mut fields = FieldOrder::new(plan, &chunk.name);
         fields.at(chunk.first_row + 1);
-        let (wanted, warnings) = select(plan, chunk, file.metadata.schema().fields(), &mut fields)?;
+        let (mut wanted, warnings) =
+            select(plan, chunk, file.metadata.schema().fields(), &mut fields)?;
+        let numbered = file.metadata.schema().fields().find(hidden::ORDER);
+        wanted.extend(numbered.map(|(root, _)| root));
         // Spark appends frames with any columns, as Delta allows.
         if !plan.keys.is_empty() {
-            let all = file.metadata.schema().fields().iter();
-            fields.observe_fields(&Vec::from_iter(all.map(|field| field.name())));
+            let all = file
+                .metadata
+                .schema()
+                .fields()
+                .iter()
+                .map(|field| field.name());
+            fields.observe_fields(&Vec::from_iter(all.filter(|name| *name != hidden::ORDER)));
         }
         let mask = ProjectionMask::roots(file.metadata.parquet_schema(), wanted);
         let calendar = LegacyCalendar::of(file.metadata.metadata().file_metadata(), &mask);
@@ -80,7 +93,13 @@ pub(crate) fn decode(
         let mut batches = Vec::new();
         let mut row = chunk.first_row;
         for batch in reader {
-            let batch = batch.map_err(broken)?;
+            let mut batch = batch.map_err(broken)?;
+            let position = batch
+                .schema_ref()
+                .fields()
+                .find(hidden::ORDER)
+                .map(|(at, _)| at);
+            let numbers = position.map(|at| batch.remove_column(at));
             let (batch, warning) = match &calendar {
                 Some(calendar) => calendar.convert(batch).map_err(broken)?,
                 None => (batch, None),
@@ -92,7 +111,10 @@ pub(crate) fn decode(
             if row == 0 {
                 rows.warnings.add(&warnings);
             }
-            batches.push(fields.take(rows)?);
+            let mut events = fields.take(rows)?;
+            events.origin.numbers =
+                numbers.and_then(|numbers| numbers_of(&events.origin.rows, row, &numbers));
+            batches.push(events);
             row += u64::try_from(batch.num_rows()).unwrap_or(0);
         }
         if row - chunk.first_row != rows.count as u64 {
@@ -104,6 +126,19 @@ pub(crate) fn decode(
             findings: fields.findings(),
         })
     })
+}
+
+/// The numbers of some records, given those of all records from `first` on.
+fn numbers_of(records: &[u64], first: u64, all: &ArrayRef) -> Option<Int64Array> {
+    let all = all.as_primitive_opt::<Int64Type>()?;
+    if records.len() == all.len() {
+        return Some(all.clone());
+    }
+    let number = |record: &u64| {
+        let at = usize::try_from(record.checked_sub(first)?).ok()?;
+        (at < all.len() && all.is_valid(at)).then(|| all.value(at))
+    };
+    Some(records.iter().map(number).collect())
 }
 
 /// Decodes an uploaded record batch by the same rules.
@@ -151,7 +186,7 @@ fn select(
             _ if field.data_type().is_null() => {}
             (Some(column), Some(natural)) => fields.observe_column(column, natural),
             (Some(_), None) => {}
-            (None, _) if field.name() == PANDAS_INDEX => {}
+            (None, _) if field.name() == PANDAS_INDEX || field.name() == hidden::ORDER => {}
             (None, Some(natural)) => fields.observe_type(field.name(), natural),
             (None, None) => {
                 let warning = Warning::new(
@@ -267,6 +302,40 @@ impl RawRecords for BatchRecords {
         json::write_rows(&RecordBatch::try_from_iter(printed).ok()?, &mut out).ok()?;
         Some(String::from_utf8_lossy(&out).trim_end().to_owned())
     }
+}
+
+/// Calls `visit` with a hash of each row, or of only so many rows that are spread over the file.
+pub(crate) fn visit_rows(
+    input: Input,
+    count: Option<usize>,
+    visit: &mut dyn FnMut(u64),
+) -> Result<()> {
+    guarded(|| {
+        let file = ParquetCutter::new(input, None)?.into_file();
+        let metadata = file.metadata.clone();
+        let rows = usize::try_from(metadata.metadata().file_metadata().num_rows()).unwrap_or(0);
+        let mut reader = ParquetRecordBatchReaderBuilder::new_with_metadata(file, metadata);
+        if let Some(count) = count.filter(|count| *count < rows) {
+            let picked = (0..count).map(|number| number * rows / count);
+            let ranges = picked.map(|row| row..row + 1);
+            reader = reader
+                .with_row_selection(RowSelection::from_consecutive_ranges(ranges, rows))
+                .with_row_selection_policy(RowSelectionPolicy::Selectors);
+        }
+        for batch in reader.build().map_err(broken)? {
+            let batch = batch.map_err(broken)?;
+            let names = batch
+                .schema_ref()
+                .fields()
+                .iter()
+                .map(|field| field.name().as_str());
+            let columns = Vec::from_iter(names.zip(batch.columns()));
+            for digest in content_digests(&columns, batch.num_rows())? {
+                visit(digest);
+            }
+        }
+        Ok(())
+    })
 }
 
 #[cfg(test)]

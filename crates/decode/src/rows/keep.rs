@@ -59,6 +59,7 @@ pub(crate) fn keep(batch: SourceBatch, kept: BooleanBuffer) -> Result<SourceBatc
                 .origin
                 .transactions
                 .map(|values| keep_marked(values, &mask)),
+            numbers: None,
             records: batch.origin.records,
         },
         invalid: batch.invalid,

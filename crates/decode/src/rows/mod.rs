@@ -448,6 +448,7 @@ impl<'p> Rows<'p> {
                 partitions: self.partitions.finish(length),
                 offsets: self.offsets.finish(length),
                 transactions: self.transactions.finish(length),
+                numbers: None,
                 records: Some(self.source.records),
             },
             invalid: self.invalid,

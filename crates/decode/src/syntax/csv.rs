@@ -121,6 +121,16 @@ impl<'a> CsvRecords<'a> {
 
     /// Measures the complete records. Unless `is_last`, more input may follow the buffer.
     pub(crate) fn extent(bytes: &'a [u8], dialect: Dialect, is_last: bool) -> Extent {
+        Self::extent_of(bytes, dialect, is_last, u64::MAX)
+    }
+
+    /// The same for at most so many records.
+    pub(crate) fn extent_of(
+        bytes: &'a [u8],
+        dialect: Dialect,
+        is_last: bool,
+        count: u64,
+    ) -> Extent {
         // A trailing CR may be the first half of a CRLF.
         let bytes = bytes
             .strip_suffix(b"\r")
@@ -132,7 +142,7 @@ impl<'a> CsvRecords<'a> {
         loop {
             records.skip_blank_lines();
             (extent.bytes, extent.lines) = (records.position, records.line);
-            if records.rest().is_empty() {
+            if records.rest().is_empty() || extent.records == count {
                 return extent;
             }
             let is_open =

@@ -20,7 +20,7 @@ use std::sync::Arc;
 use arrow::array::RecordBatch;
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use futures::Stream;
-use tidegate_change::{Error, Result, TableVersion, types};
+use tidegate_change::{Error, Result, TableVersion, hidden, types};
 
 pub use range::{FeedBounds, VersionRange};
 pub use record::{record_changes, write_inferred_changes};
@@ -65,6 +65,8 @@ pub(crate) struct FeedReader {
     /// The same for the files that the version removes.
     removed_schema: TableSchema,
     output: SchemaRef,
+    /// Whether the last column of the output is [`hidden::ORDER`].
+    has_order: bool,
     paired_rows_max: u64,
 }
 
@@ -77,6 +79,8 @@ pub struct FeedStream {
     next: TableVersion,
     last: TableVersion,
     current: Option<VersionChanges>,
+    /// The rows of a table with the version and time of which they count as inserts, until they are opened.
+    inserts: Option<(TableVersion, i64, Vec<ChangedRows>)>,
 }
 
 /// The changes of versions `from..=to`, in the schema of the latest version (R-F11).
@@ -97,6 +101,7 @@ pub async fn changes(
         next: range.first,
         last: range.last,
         current: None,
+        inserts: None,
     })
 }
 
@@ -113,16 +118,21 @@ pub fn inserts(log: &DeltaLog, snapshot: &TableSnapshot) -> Result<FeedStream> {
         .iter()
         .map(|add| ChangedRows::whole_file(Arc::clone(add), RowChange::Insert))
         .collect();
-    let reader = FeedReader::new(log, snapshot);
-    let rows = reader.read(units);
     Ok(FeedStream {
-        reader,
+        reader: FeedReader::new(log, snapshot),
         log: log.clone(),
         epochs: Epochs::default(),
         next: version.next(),
         last: version,
-        current: Some(VersionChanges::plain(version, time, rows)),
+        current: None,
+        inserts: Some((version, time, units)),
     })
+}
+
+fn with_order(columns: &Schema) -> SchemaRef {
+    let order = Arc::new(Field::new(hidden::ORDER, DataType::Int64, true));
+    let fields = columns.fields().iter().cloned().chain([order]);
+    Arc::new(Schema::new(Vec::from_iter(fields)))
 }
 
 impl FeedReader {
@@ -133,6 +143,7 @@ impl FeedReader {
             output: feed_schema(&schema),
             removed_schema: schema.clone(),
             schema,
+            has_order: false,
             paired_rows_max: PAIRED_ROWS_MAX,
         }
     }
@@ -140,6 +151,14 @@ impl FeedReader {
     /// Reads the table's columns of these rows.
     fn read(&self, rows: Vec<ChangedRows>) -> ChangeReader {
         self.read_columns(Arc::clone(self.schema.arrow()), rows)
+    }
+
+    /// The same, followed by their stored order if the feed has that.
+    fn read_with_order(&self, rows: Vec<ChangedRows>) -> ChangeReader {
+        if !self.has_order {
+            return self.read(rows);
+        }
+        self.read_columns(with_order(self.schema.arrow()), rows)
     }
 
     fn read_columns(&self, projection: SchemaRef, rows: Vec<ChangedRows>) -> ChangeReader {
@@ -167,11 +186,23 @@ impl FeedStream {
         self
     }
 
+    /// The same feed with [`hidden::ORDER`] as its last column. That is NULL where no data file provides it.
+    #[must_use]
+    pub fn with_order(mut self) -> Self {
+        self.reader.output = with_order(&self.reader.output);
+        self.reader.has_order = true;
+        self
+    }
+
     /// The next rows; None behind the last version. Batches are never empty and never cross versions.
     ///
     /// # Errors
     /// `EXPIRED` when a file is gone, `CORRUPT` when one is damaged.
     pub async fn next_batch(&mut self) -> Result<Option<RecordBatch>> {
+        if let Some((version, time_ms, units)) = self.inserts.take() {
+            let rows = self.reader.read_with_order(units);
+            self.current = Some(VersionChanges::plain(version, time_ms, rows));
+        }
         loop {
             if let Some(current) = &mut self.current {
                 if let Some(batch) = current.next_batch(&self.reader).await? {

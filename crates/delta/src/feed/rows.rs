@@ -6,7 +6,7 @@ use arrow::array::{
     ArrayRef, Int64Array, RecordBatch, RecordBatchOptions, StringArray, TimestampMicrosecondArray,
 };
 use arrow::datatypes::{DataType, Field, Schema};
-use tidegate_change::{Code, Error, Result, TableVersion};
+use tidegate_change::{Code, Error, Result, TableVersion, hidden};
 
 use super::FeedReader;
 use super::epoch::Epoch;
@@ -85,7 +85,7 @@ impl VersionChanges {
                         reader.paired_rows_max,
                     )))
                 } else {
-                    Source::Plain(reader.read(units))
+                    Source::Plain(reader.read_with_order(units))
                 }
             }
         };
@@ -128,19 +128,22 @@ impl Stamp {
         types: Vec<&'static str>,
     ) -> Result<RecordBatch> {
         let mut columns = rows.columns().to_vec();
+        let has_order = reader.has_order && rows.column_by_name(hidden::ORDER).is_some();
+        let order = columns.pop_if(|_| has_order);
         columns.push(Arc::new(StringArray::from(types)));
-        self.finish(reader, columns, rows.num_rows())
+        self.finish(reader, columns, order, rows.num_rows())
     }
 
     /// Rows of a change file: the table's columns and the change type.
     fn written(self, reader: &FeedReader, rows: &RecordBatch) -> Result<RecordBatch> {
-        self.finish(reader, rows.columns().to_vec(), rows.num_rows())
+        self.finish(reader, rows.columns().to_vec(), None, rows.num_rows())
     }
 
     fn finish(
         self,
         reader: &FeedReader,
         mut columns: Vec<ArrayRef>,
+        order: Option<ArrayRef>,
         rows: usize,
     ) -> Result<RecordBatch> {
         let version = i64::try_from(self.version.0).unwrap_or(i64::MAX);
@@ -148,6 +151,9 @@ impl Stamp {
         columns.push(Arc::new(Int64Array::from(vec![version; rows])));
         let times = TimestampMicrosecondArray::from(vec![micros; rows]);
         columns.push(Arc::new(times.with_timezone("UTC")));
+        if reader.has_order {
+            columns.push(order.unwrap_or_else(|| Arc::new(Int64Array::new_null(rows))));
+        }
         let options = RecordBatchOptions::new().with_row_count(Some(rows));
         RecordBatch::try_new_with_options(Arc::clone(&reader.output), columns, &options)
             .map_err(|e| error::arrow_read(format!("version {}", self.version), e))

@@ -44,9 +44,23 @@ named_enum! {
         Passing = "tidegate.passing",
         /// The start and commit versions of recently overtaken jobs.
         Branches = "tidegate.branches",
-        /// Checksums of the files applied to an append table.
+        /// The runs of the ledger of files that `apply` has applied.
+        Ledger = "tidegate.ledger",
+        /// The entries of that ledger that are in no run yet, in one domain for each commit.
+        LedgerEntries = "tidegate.ledger.recent.",
+        /// The key of the hashes in the table's ledgers, unless the table hides columns.
+        LedgerKey = "tidegate.ledger.key",
+        /// The version at which a statement last deleted rows, once the table has that ledger.
+        Deletions = "tidegate.ledger.deletions",
+        /// The next number for the rows of an append table.
+        RowOrder = "tidegate.row_order",
+        /// The records at the last log position of an append table.
+        LastRecords = "tidegate.last_records",
+        /// Present once the source has sent the old image of an update as a delete.
+        SendsOldImages = "tidegate.old_images",
+        /// Checksums of an append table's input that is in no ledger.
         Files = "tidegate.files",
-        /// For each batch id that applies only new files, its latest round and the list of its files.
+        /// Before protocol 13: for each batch id that applies only new files, its latest round and the list of its files.
         Loads = "tidegate.loads.",
         /// The former columns and declarations that still identify an append table's records.
         FormerColumns = "tidegate.former_columns",
@@ -102,6 +116,13 @@ impl Domain {
             Self::Restores        => (Restore::Updated, Replace::Kept,      Branch::Updated,  Files::No,  Erase::Kept,    Values::No),
             Self::Passing         => (Restore::Rewound, Replace::Reset,     Branch::Updated,  Files::No,  Erase::Kept,    Values::No),
             Self::Branches        => (Restore::Kept,    Replace::Kept,      Branch::Updated,  Files::No,  Erase::Kept,    Values::No),
+            Self::Ledger          => (Restore::Rewound, Replace::Reset,     Branch::Ignored,  Files::Yes, Erase::Kept,    Values::No),
+            Self::LedgerEntries   => (Restore::Rewound, Replace::Reset,     Branch::Ignored,  Files::No,  Erase::Kept,    Values::Hashes),
+            Self::LedgerKey       => (Restore::Rewound, Replace::Reset,     Branch::Ignored,  Files::No,  Erase::Kept,    Values::No),
+            Self::Deletions       => (Restore::Rewound, Replace::Reset,     Branch::Ignored,  Files::No,  Erase::Kept,    Values::No),
+            Self::RowOrder        => (Restore::Rewound, Replace::Reset,     Branch::Updated,  Files::No,  Erase::Kept,    Values::No),
+            Self::LastRecords     => (Restore::Rewound, Replace::Reset,     Branch::Updated,  Files::No,  Erase::Kept,    Values::Hashes),
+            Self::SendsOldImages  => (Restore::Rewound, Replace::Reset,     Branch::Updated,  Files::No,  Erase::Kept,    Values::No),
             Self::Files           => (Restore::Rewound, Replace::Reset,     Branch::Updated,  Files::No,  Erase::Kept,    Values::Hashes),
             Self::Loads           => (Restore::Rewound, Replace::Reset,     Branch::Updated,  Files::No,  Erase::Kept,    Values::No),
             Self::FormerColumns   => (Restore::Rewound, Replace::Reset,     Branch::Updated,  Files::No,  Erase::Kept,    Values::No),
@@ -180,7 +201,12 @@ impl Domain {
     pub(super) fn has_shards(self) -> bool {
         matches!(
             self,
-            Self::Rejects | Self::Batches | Self::Producers | Self::Files | Self::Loads
+            Self::Rejects
+                | Self::Batches
+                | Self::Producers
+                | Self::LedgerEntries
+                | Self::Files
+                | Self::Loads
         )
     }
 }

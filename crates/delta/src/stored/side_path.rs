@@ -14,6 +14,8 @@ named_enum! {
         Rejects = "_tidegate/rejects",
         /// Sorted runs of batch id hashes and versions.
         Batches = "_tidegate/batches",
+        /// Sorted runs of the files that `apply` has applied.
+        Ledger = "_tidegate/ledger",
         /// The input of batches that overtook a running job.
         Inputs = "_tidegate/inputs",
         /// Commits and checkpoints awaiting publication.
@@ -73,6 +75,12 @@ impl SidePath {
                 OnVacuum::Unreferenced,
                 OnErasure::Emptied,
                 RowValues::No,
+            ),
+            Self::Ledger => (
+                &[Domain::Ledger],
+                OnVacuum::Unreferenced,
+                OnErasure::Kept,
+                RowValues::Hashes,
             ),
             Self::Inputs => (
                 &[],

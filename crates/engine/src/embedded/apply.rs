@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use tidegate_apply::BatchObserver;
+use tidegate_apply::{BatchObserver, NameKey};
 use tidegate_change::source::InputOrder;
 use tidegate_change::spec::Dialect;
 use tidegate_change::{BatchId, BatchResult, Code, Digest, Error, Result, TableVersion, Warning};
 use tidegate_cluster::coordinator::ViewCounts;
+use tidegate_cluster::format::Feature;
 use tidegate_cluster::metadata::limits::SOURCE_BYTES_MAX;
 use tidegate_cluster::metadata::{BatchKey, OffsetRange, ProducerSequence, TableId};
 use tidegate_cluster::{BatchRequest, Workers};
@@ -18,6 +19,8 @@ use crate::completeness::{FileSelection, require_parts};
 use crate::embedded::TableEngine;
 use crate::embedded::entrance::BatchSubmitter;
 use crate::embedded::retry::lost_key_warning;
+use crate::embedded::rounds::{FileRound, have_ledger, sort_numbers_by_value};
+use crate::files::StoredLedger;
 use crate::input::DigestKeys;
 use crate::input::source::{SourceArgument, SourceSet};
 
@@ -37,7 +40,7 @@ pub struct ApplyOptions {
     pub snapshot: Option<tidegate_change::Snapshot>,
     /// The dialect of the snapshot's scope. It is legacy anyway while a worker may know no other.
     pub scope_dialect: Dialect,
-    /// Apply again what was applied before.
+    /// Apply again the files whose rows were deleted or, without any such file and without a batch id, all of them.
     pub force: bool,
     /// If the batch id has committed, apply the files that it lacked.
     pub new_files: bool,
@@ -75,7 +78,7 @@ impl ApplyOptions {
 }
 
 /// Whether a file has the name that the Spark connector gives to the rows of a task: `spark-`, a UUID and the batch id.
-fn is_staged_by_spark(file: &tidegate_apply::SourceFile) -> bool {
+pub(super) fn is_staged_by_spark(file: &tidegate_apply::SourceFile) -> bool {
     let name = file.name.rsplit('/').next().unwrap_or_default();
     let id = name
         .strip_prefix("spark-")
@@ -176,82 +179,23 @@ impl TableEngine {
     pub fn identify(&self, mut submission: Submission) -> BoxFuture<'_, Result<IdentifiedBatch>> {
         Box::pin(async move {
             check_options(&submission.options, &submission.offsets)?;
+            let (sources, options) = (&submission.sources, &submission.options);
+            if have_ledger(self, sources, options) && submission.offsets.is_empty() {
+                return Box::pin(FileRound::identify(self, submission)).await;
+            }
+            if options.force
+                && options
+                    .named_id()
+                    .is_some_and(|id| !NameKey::is_derived(&id.0))
+            {
+                Feature::RERUNS.require(self.member().protocol())?;
+                let message = "force can be used with a batch id only for files, without a snapshot or offsets";
+                return Err(Error::new(Code::InvalidArgument, message));
+            }
             if std::mem::take(&mut submission.options.new_files) {
                 return Box::pin(super::loads::identify_round(self, submission)).await;
             }
-            // With a scope, each part can be a snapshot of its own.
-            let snapshot = submission.options.snapshot.as_ref();
-            if snapshot.is_some_and(|own| own.scope.is_none()) {
-                let names = submission.sources.files.iter().map(|own| own.name.as_str());
-                require_parts(&submission.table, names)?;
-            }
-            // What anybody was told before this call counts for the batch: from here on this member knows it.
-            let (table_id, state) = self.cluster().table_named(&submission.table).await?;
-            let keys = if submission.sources.files.is_empty() {
-                DigestKeys::default()
-            } else {
-                self.input_keys(&submission.table).await?
-            };
-            let content = submission.options.with_snapshot(submission.input_digest);
-            let id = self
-                .batch_id_of_sources(
-                    &submission.table,
-                    &table_id,
-                    &submission.sources,
-                    content,
-                    &keys,
-                    &submission.options,
-                )
-                .await?;
-            let input_digest = self.digest_of(&submission, &id, &keys).await?;
-            let keying = if submission.sources.is_upload() {
-                keys.rename_upload(&mut submission.sources.files);
-                DigestKeys::key_upload
-            } else {
-                DigestKeys::key_request
-            };
-            let is_plain = keys.is_empty() && !submission.sources.files.is_empty();
-            if let Some(snapshot) = &mut submission.options.snapshot {
-                snapshot.scope_dialect = Some(submission.options.scope_dialect);
-                // Only a pipeline knows which export it corrects.
-                snapshot.is_correction = false;
-            }
-            let request = BatchRequest {
-                keying: is_plain.then_some(keying),
-                key: BatchKey {
-                    id,
-                    input_digest,
-                    sequence: submission.options.sequence,
-                    logical_time_ms: submission.options.logical_time_ms,
-                },
-                table: submission.table,
-                table_id: Some(table_id.clone()),
-                input_order: match submission.sources.files.iter().any(is_staged_by_spark) {
-                    true => InputOrder::Unordered,
-                    false => submission.options.input_order,
-                },
-                sources: submission.sources.files.clone(),
-                snapshot: submission.options.snapshot,
-                offsets: submission.offsets,
-                dry_run: submission.options.dry_run,
-                view_counts: submission.options.view_counts,
-                observer: submission.options.observer,
-                cancellation: self.coordinator.context().statement_cancellation(),
-                arrival: Some(self.member().with_state(|state| state.last_applied)),
-                editor: None,
-                replacement: None,
-            };
-            let warning = lost_key_warning(&request.key, &state, &keys);
-            if let Some(warning) = &warning {
-                // The commit stores it, because a job's result is read from there.
-                request.view_counts.warn(warning.clone());
-            }
-            Ok(IdentifiedBatch {
-                warning,
-                table_id,
-                request,
-                _sources: submission.sources,
-            })
+            identify_batch(self, submission).await
         })
     }
 
@@ -288,7 +232,12 @@ impl TableEngine {
         keys: &'a DigestKeys,
         options: &'a ApplyOptions,
     ) -> BoxFuture<'a, Result<BatchId>> {
-        let digest = sources.with_partitions(content);
+        let undated = sources.with_partitions(content);
+        let digest = if have_ledger(self, sources, options) {
+            sources.with_dates(undated)
+        } else {
+            undated
+        };
         Box::pin(async move {
             let plain_id = self.batch_id(table_id, digest, options)?;
             let mut candidates = keys.batch_forms(&plain_id, content);
@@ -313,6 +262,21 @@ impl TableEngine {
             let (current, _) = candidates.remove(0);
             if options.force {
                 return Ok(current);
+            }
+            // Before a table had a ledger, its ids left dated directories out.
+            let earlier = (digest != undated).then(|| self.batch_id(table_id, undated, options));
+            for (id, _) in earlier
+                .transpose()?
+                .iter()
+                .flat_map(|id| keys.batch_forms(id, content))
+                .collect::<Vec<_>>()
+            {
+                if let Some((version, _)) = self.committed_version(table, &id).await?
+                    && StoredLedger::of(&*self.cluster().snapshot(table).await?)?
+                        .is_later_than(version)
+                {
+                    return Ok(id);
+                }
             }
             for (id, input_digest) in candidates {
                 let former = BatchKey {
@@ -350,6 +314,96 @@ impl TableEngine {
     }
 }
 
+/// Gives a batch its id, whatever a ledger knows of its files.
+pub(super) fn identify_batch(
+    tables: &TableEngine,
+    mut submission: Submission,
+) -> BoxFuture<'_, Result<IdentifiedBatch>> {
+    Box::pin(async move {
+        // With a scope, each part can be a snapshot of its own.
+        let snapshot = submission.options.snapshot.as_ref();
+        if snapshot.is_some_and(|own| own.scope.is_none()) {
+            let names = submission.sources.files.iter().map(|own| own.name.as_str());
+            require_parts(&submission.table, names)?;
+        }
+        // What anybody was told before this call counts for the batch: from here on this member knows it.
+        let (table_id, state) = tables.cluster().table_named(&submission.table).await?;
+        let keys = if submission.sources.files.is_empty() {
+            DigestKeys::default()
+        } else {
+            tables.input_keys(&submission.table).await?
+        };
+        let content = submission.options.with_snapshot(submission.input_digest);
+        let id = tables
+            .batch_id_of_sources(
+                &submission.table,
+                &table_id,
+                &submission.sources,
+                content,
+                &keys,
+                &submission.options,
+            )
+            .await?;
+        let input_digest = tables.digest_of(&submission, &id, &keys).await?;
+        let keying = if submission.sources.is_upload() {
+            keys.rename_upload(&mut submission.sources.files);
+            DigestKeys::key_upload
+        } else {
+            DigestKeys::key_request
+        };
+        let is_listed = submission
+            .sources
+            .files
+            .iter()
+            .all(|file| file.trace.is_some());
+        if is_listed && submission.options.snapshot.is_none() {
+            sort_numbers_by_value(&mut submission.sources.files);
+        }
+        let is_plain = keys.is_empty() && !submission.sources.files.is_empty();
+        if let Some(snapshot) = &mut submission.options.snapshot {
+            snapshot.scope_dialect = Some(submission.options.scope_dialect);
+            // Only a pipeline knows which export it corrects.
+            snapshot.is_correction = false;
+        }
+        let request = BatchRequest {
+            keying: is_plain.then_some(keying),
+            key: BatchKey {
+                id,
+                input_digest,
+                sequence: submission.options.sequence,
+                logical_time_ms: submission.options.logical_time_ms,
+            },
+            table: submission.table,
+            table_id: Some(table_id.clone()),
+            input_order: match submission.sources.files.iter().any(is_staged_by_spark) {
+                true => InputOrder::Unordered,
+                false => submission.options.input_order,
+            },
+            sources: submission.sources.files.clone(),
+            snapshot: submission.options.snapshot,
+            offsets: submission.offsets,
+            dry_run: submission.options.dry_run,
+            view_counts: submission.options.view_counts,
+            observer: submission.options.observer,
+            cancellation: tables.coordinator.context().statement_cancellation(),
+            arrival: Some(tables.member().with_state(|state| state.last_applied)),
+            editor: None,
+            replacement: None,
+        };
+        let warning = lost_key_warning(&request.key, &state, &keys);
+        if let Some(warning) = &warning {
+            // The commit stores it, because a job's result is read from there.
+            request.view_counts.warn(warning.clone());
+        }
+        Ok(IdentifiedBatch {
+            warning,
+            table_id,
+            request,
+            _sources: submission.sources,
+        })
+    })
+}
+
 /// Rejects what is wrong with a batch whatever its sources and its table are.
 ///
 /// # Errors
@@ -365,9 +419,6 @@ pub fn check_options(
         None if options.new_files => "new_files needs a batch id",
         Some(_) if options.new_files && !is_plain => {
             "new_files cannot be used with a snapshot, a sequence or offsets"
-        }
-        Some(_) if options.force => {
-            "force cannot be used with a batch id, because it generates a new one"
         }
         Some(given) if given.0.is_empty() => "the batch id is empty",
         _ => return Ok(()),

@@ -1,8 +1,6 @@
-//! Batches with `new_files`: one batch id loads its files in rounds, and each file once.
+//! The lists in which protocol 12 remembers the files of a batch id with `new_files`.
 //!
-//! Suppose that the id `day-1` has applied `a.csv`, and that `b.csv` arrives late. Applying `a.csv` again would double its rows, or
-//! let its events win their ties against later days. The next submission of `day-1` therefore commits only `b.csv`, as the batch
-//! `day-1#2`.
+//! From protocol 13 on, they are only read, so that a file in a list stays skipped. `rounds` explains the ids.
 //!
 //! Invariant: a domain of the table names the list of exactly those files that the id has committed. The list is written first,
 //! and counts once the commit of its round names it. It has the format of a pipeline's ledger, so hiding a column also keys it.
@@ -14,10 +12,10 @@ use tidegate_change::{BatchId, Code, Digest, Error, Result, StopRemedy, Warning,
 use tidegate_decode::partitions_below;
 use tidegate_delta::actions::DomainMetadata;
 use tidegate_delta::stored::DomainName;
-use tidegate_delta::{Domain, SidePath, TableRoot};
+use tidegate_delta::{Domain, SidePath, TableRoot, TableSnapshot};
 
 use super::TableEngine;
-use super::apply::{IdentifiedBatch, Submission};
+use super::apply::{IdentifiedBatch, Submission, identify_batch};
 use crate::input::source::digest_of;
 use crate::input::{DigestKeys, SourceSet};
 use crate::reader::resolved_spec;
@@ -49,7 +47,7 @@ struct FileVersion {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum FileStanding {
+pub(super) enum ListStanding {
     Applied,
     /// A file of its name was applied, but the key of that file's digest is lost.
     Incomparable,
@@ -74,16 +72,16 @@ impl FileVersion {
     }
 
     /// How the file compares with an entry; None if that has another name.
-    fn compare(&self, entry: &str, keys: &DigestKeys) -> Option<FileStanding> {
+    fn compare(&self, entry: &str, keys: &DigestKeys) -> Option<ListStanding> {
         let (place, stored) = entry.strip_prefix(&self.prefix)?.split_once("\t\t")?;
         let keyed = stored.split(' ').next().and_then(Digest::from_hex);
         let forms = keys.forms(Digest::of(self.version.as_bytes()));
         Some(match keyed {
-            _ if stored == self.version => FileStanding::Applied,
-            Some(digest) if forms.contains(&digest) => FileStanding::Applied,
-            _ if place != self.place => FileStanding::New,
-            Some(digest) if keys.has_lost_key(digest) => FileStanding::Incomparable,
-            _ => FileStanding::Changed,
+            _ if stored == self.version => ListStanding::Applied,
+            Some(digest) if forms.contains(&digest) => ListStanding::Applied,
+            _ if place != self.place => ListStanding::New,
+            Some(digest) if keys.has_lost_key(digest) => ListStanding::Incomparable,
+            _ => ListStanding::Changed,
         })
     }
 }
@@ -110,18 +108,18 @@ impl AppliedFiles {
     /// Returns the standing of each file, and adds the new and changed ones to the list.
     ///
     /// Files from different directories can share a name, so each entry stands for one file, and equal files are paired first.
-    fn add(&mut self, files: &[FileVersion], keys: &DigestKeys) -> Vec<FileStanding> {
+    fn add(&mut self, files: &[FileVersion], keys: &DigestKeys) -> Vec<ListStanding> {
         self.entries.sort_unstable();
         let mut is_paired = vec![false; self.entries.len()];
-        let mut standings = vec![FileStanding::New; files.len()];
+        let mut standings = vec![ListStanding::New; files.len()];
         let mut changes = Vec::new();
         for wanted in [
-            FileStanding::Applied,
-            FileStanding::Incomparable,
-            FileStanding::Changed,
+            ListStanding::Applied,
+            ListStanding::Incomparable,
+            ListStanding::Changed,
         ] {
             for (file, standing) in files.iter().zip(&mut standings) {
-                if *standing != FileStanding::New {
+                if *standing != ListStanding::New {
                     continue;
                 }
                 let first = self.entries.partition_point(|entry| *entry < file.prefix);
@@ -131,7 +129,7 @@ impl AppliedFiles {
                 if let Some((index, _)) = found {
                     is_paired[index] = true;
                     *standing = wanted;
-                    changes.extend((wanted == FileStanding::Changed).then_some((index, file)));
+                    changes.extend((wanted == ListStanding::Changed).then_some((index, file)));
                 }
             }
         }
@@ -140,7 +138,7 @@ impl AppliedFiles {
             self.entries[index] = file.entry(keys);
         }
         let new = files.iter().zip(&standings);
-        let new = new.filter(|(_, standing)| **standing == FileStanding::New);
+        let new = new.filter(|(_, standing)| **standing == ListStanding::New);
         self.entries.extend(new.map(|(file, _)| file.entry(keys)));
         standings
     }
@@ -183,11 +181,39 @@ fn domain_of(id: &str) -> DomainName {
     Domain::Loads.shard(number)
 }
 
-fn round_id(id: &str, round: u64) -> String {
+pub(super) fn round_id(id: &str, round: u64) -> String {
     if round == 1 {
         id.to_owned()
     } else {
         format!("{id}#{round}")
+    }
+}
+
+/// The list of one batch id.
+pub(super) struct ListedLoad(LoadRecord);
+
+impl ListedLoad {
+    pub(super) fn of(snapshot: &TableSnapshot, id: &str) -> Result<Self> {
+        snapshot.domain(domain_of(id)).map(Self)
+    }
+
+    pub(super) fn rounds(&self) -> u64 {
+        self.0.rounds
+    }
+
+    /// The standing of each submitted file. Empty if the id has no list.
+    pub(super) async fn standings(
+        &self,
+        tables: &TableEngine,
+        submission: &Submission,
+    ) -> Result<Vec<ListStanding>> {
+        if self.rounds() == 0 {
+            return Ok(Vec::new());
+        }
+        let keys = tables.input_keys(&submission.table).await?;
+        let mut applied =
+            AppliedFiles::read(&tables.reader().root(&submission.table)?, &self.0).await?;
+        Ok(applied.add(&versions_of(&submission.sources).await?, &keys))
     }
 }
 
@@ -204,14 +230,14 @@ pub(super) async fn identify_round(
 
     // An id that was committed without `new_files` has no list, so its files can only be compared as a whole.
     let first = BatchId(id.clone());
-    if record.rounds == 0 && tables.committed_digest(&table, &first).await?.is_some() {
+    if record.rounds == 0 && tables.committed_version(&table, &first).await?.is_some() {
         if !submission.sources.is_upload() {
             let digest = submission
                 .sources
                 .digest_with(&*tables.options.workers, &table);
             submission.input_digest = digest.await?;
         }
-        return tables.identify(submission).await;
+        return identify_batch(tables, submission).await;
     }
 
     let root = tables.reader().root(&table)?;
@@ -222,7 +248,7 @@ pub(super) async fn identify_round(
 
     let changed = standings
         .iter()
-        .position(|own| *own == FileStanding::Changed);
+        .position(|own| *own == ListStanding::Changed);
     if let Some(index) = changed
         && resolved_spec(&table, &snapshot)?.spec.mode != TableMode::Cdc
     {
@@ -234,7 +260,7 @@ pub(super) async fn identify_round(
     }
     let mut is_due = standings
         .iter()
-        .map(|standing| matches!(standing, FileStanding::New | FileStanding::Changed));
+        .map(|standing| matches!(standing, ListStanding::New | ListStanding::Changed));
     submission
         .sources
         .files
@@ -269,10 +295,10 @@ pub(super) async fn identify_round(
             }
             DomainMetadata::of(domain.clone(), &next)
         });
-        tables.identify(submission).await?
+        identify_batch(tables, submission).await?
     };
 
-    if standings.contains(&FileStanding::Incomparable) {
+    if standings.contains(&ListStanding::Incomparable) {
         let message = "the secret of the table's input digests was lost or changed, so files were skipped by their names; if \
                        one has changed, apply it under a new id";
         batch.warning = Some(Warning::new(WarningCode::ReplayMismatch, message));
@@ -281,18 +307,19 @@ pub(super) async fn identify_round(
 }
 
 /// The table answers this batch with its stored result. Once that has expired, the batch commits no rows.
-async fn repeat_round(
+pub(super) async fn repeat_round(
     tables: &TableEngine,
     mut submission: Submission,
     id: String,
 ) -> Result<IdentifiedBatch> {
     submission.options.batch_id = Some(id);
     submission.options.logical_time_ms = None;
-    let mut batch = tables.identify(submission).await?;
+    let mut batch = identify_batch(tables, submission).await?;
 
+    batch.request.sources.clear();
     let key = &mut batch.request.key;
-    if let Some(digest) = tables
-        .committed_digest(&batch.request.table, &key.id)
+    if let Some((_, digest)) = tables
+        .committed_version(&batch.request.table, &key.id)
         .await?
     {
         key.input_digest = digest;
@@ -311,10 +338,10 @@ fn changed_file(table: &str, id: &str, file: &str) -> Error {
 
 #[cfg(test)]
 mod tests {
-    use super::FileStanding::{Applied, Changed, Incomparable, New};
+    use super::ListStanding::{Applied, Changed, Incomparable, New};
     use super::*;
 
-    fn add(list: &mut AppliedFiles, files: &[&str], keys: &DigestKeys) -> Vec<FileStanding> {
+    fn add(list: &mut AppliedFiles, files: &[&str], keys: &DigestKeys) -> Vec<ListStanding> {
         let version = |text: &&str| {
             let (name, version) = text.split_once('=').unwrap();
             FileVersion {

@@ -3,14 +3,17 @@
 pub(crate) mod apply;
 pub mod checkpoints;
 pub(crate) mod columns;
+mod copy_flows;
 mod entrance;
 pub(crate) mod host_node;
 mod loads;
 pub mod origin;
 mod paced;
 pub(crate) mod recovery;
+mod removed_files;
 mod replay;
 mod retry;
+mod rounds;
 pub mod seeds;
 pub(crate) mod sink;
 pub mod statements;
@@ -56,6 +59,7 @@ use crate::stores::RemoteStores;
 use crate::views::{ViewCache, ViewSurvey};
 
 pub use apply::{IdentifiedBatch, Submission, check_options};
+pub use copy_flows::EndedCopies;
 pub use entrance::Entrance;
 pub use upkeep::Publications;
 pub use upkeep::optimize::BackgroundUpkeep;
@@ -222,8 +226,10 @@ impl TableEngine {
                 embedded.require_own_lake().await?;
             }
             // There is no other node to wait for.
+            let copies = Box::pin(EndedCopies::end(&embedded)).await?;
             embedded.member.upgrade().await?;
             embedded.coordinator.recovery.recover().await?;
+            Box::pin(copies.report(&embedded)).await?;
             Box::pin(embedded.scrub_if_due()).await?;
             embedded.write_catalog()?;
             Ok(embedded)
@@ -352,6 +358,7 @@ impl TableEngine {
     pub fn create_table(&self, spec: TableSpec) -> BoxFuture<'_, Result<TableVersion>> {
         Box::pin(async move {
             statements::check_spec(&spec)?;
+            statements::check_protocol(&spec, self.member.protocol())?;
             let location = self.entry_files.new_table_location(&spec).await?;
             let name = spec.name.clone();
             let version = Box::pin(self.create_with_erased_keys(spec, &location)).await?;
@@ -411,6 +418,7 @@ impl TableEngine {
                 let mut spec = derive(stored)?;
                 spec.dialect = spec.dialect.or(stored.spec.dialect);
                 check_conditions(&spec)?;
+                statements::check_protocol(&spec, self.member.protocol())?;
                 tidegate_apply::check_supported(&spec)?;
                 self.entry_files.check_entry_location(&spec)?;
                 Ok(spec)

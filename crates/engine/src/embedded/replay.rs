@@ -6,9 +6,10 @@ use std::io::{self, BufWriter, Write};
 use arrow::array::{AsArray, RecordBatch};
 use arrow::datatypes::Int64Type;
 use futures::future::BoxFuture;
-use tidegate_apply::{SourceFile, SourceInput};
+use tidegate_apply::{FileAdmission, SourceFile, SourceInput};
 use tidegate_change::source::InputOrder;
 use tidegate_change::{BatchResult, Error, Result};
+use tidegate_cluster::format::Feature;
 use tidegate_cluster::metadata::OffsetRange;
 use tidegate_decode::FileFormat;
 use tidegate_query::{rejects_at, replayable};
@@ -39,6 +40,9 @@ impl TableEngine {
                 files: Vec::new(),
                 output: None,
                 last: (0, String::new()),
+                tag: Feature::RERUNS
+                    .is_in(self.member().protocol())
+                    .then_some(snapshot.version.0),
             };
             while let Some(batch) = rejects.next_batch().await? {
                 sources.extend(&replayable::select(&batch, true)?)?;
@@ -80,6 +84,8 @@ struct Rebuilt {
     output: Option<BufWriter<File>>,
     /// The number and text of the last record written.
     last: (i64, String),
+    /// Keeps the records of an append table apart from those of other files with their names.
+    tag: Option<u64>,
 }
 
 impl Rebuilt {
@@ -122,6 +128,11 @@ impl Rebuilt {
                     stamp: None,
                     origin: None,
                     written_ms: None,
+                    trace: None,
+                    admission: FileAdmission {
+                        tag: self.tag,
+                        ..FileAdmission::default()
+                    },
                 });
                 closed.insert(output)
             }

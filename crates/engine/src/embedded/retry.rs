@@ -2,7 +2,9 @@
 
 use futures::future::BoxFuture;
 use tidegate_change::spec::Mask;
-use tidegate_change::{BatchId, BatchResult, Code, Digest, Error, Result, Warning, WarningCode};
+use tidegate_change::{
+    BatchId, BatchResult, Code, Digest, Error, Result, TableVersion, Warning, WarningCode,
+};
 
 use tidegate_cluster::metadata::{BatchKey, TableState};
 
@@ -59,18 +61,18 @@ impl TableEngine {
         })
     }
 
-    /// The input digest of the batch with this id, if the table still knows one.
-    pub(super) async fn committed_digest(
+    /// The version and the input digest of the batch with this id, if the table still knows one.
+    pub(super) async fn committed_version(
         &self,
         table: &str,
         id: &BatchId,
-    ) -> Result<Option<Digest>> {
+    ) -> Result<Option<(TableVersion, Digest)>> {
         let (_, state) = self.cluster().known_table_named(table).await?;
         if let Some(mark) = state.marks.iter().rev().find(|mark| mark.id == *id) {
-            return Ok(Some(mark.input_digest));
+            return Ok(Some((mark.version, mark.input_digest)));
         }
         let batch = self.coordinator.committed_batch(table, id).await?;
-        Ok(batch.map(|batch| batch.digest))
+        Ok(batch.map(|batch| (batch.version, batch.digest)))
     }
 
     /// Whether a committed batch cannot be compared with a retry, because the key of its digest is lost.
@@ -78,7 +80,10 @@ impl TableEngine {
     /// # Errors
     /// `TABLE_NOT_FOUND`, or a storage error.
     pub async fn has_lost_digest(&self, table: &str, id: &BatchId) -> Result<bool> {
-        let digest = self.committed_digest(table, id).await?;
+        let digest = self
+            .committed_version(table, id)
+            .await?
+            .map(|(_, digest)| digest);
         let Some(digest) =
             digest.filter(|digest| digest.to_hex().starts_with(DigestKeys::HEX_PREFIX))
         else {

@@ -8,6 +8,7 @@ use tempfile::TempDir;
 use tidegate_apply::SourceFile;
 use tidegate_apply::edit::RowEditor;
 use tidegate_change::{BatchResult, Digest, Error, Result, TableSpec};
+use tidegate_cluster::format::Feature;
 use tidegate_cluster::metadata::Passage;
 
 use crate::embedded::apply::{ApplyOptions, IdentifiedBatch, Submission};
@@ -41,6 +42,7 @@ impl TableEngine {
         Box::pin(async move {
             if let Some(spec) = edit.editor.replacement() {
                 check_spec(spec)?;
+                check_protocol(spec, self.member().protocol())?;
             }
             self.run(&self.batch_of(table, edit).await?).await
         })
@@ -67,6 +69,7 @@ impl TableEngine {
             let spec = edit.editor.replacement().cloned();
             let spec = spec.ok_or_else(|| Error::internal("the statement defines no table"))?;
             check_spec(&spec)?;
+            check_protocol(&spec, self.member().protocol())?;
             let location = self.entry_files.new_table_location(&spec).await?;
             let unborn = self
                 .coordinator
@@ -233,4 +236,10 @@ impl QueryFiles {
     pub fn files(&self) -> &[SourceFile] {
         &self.set.files
     }
+}
+
+/// Rejects a setting that an older member of the cluster could not read.
+pub(super) fn check_protocol(spec: &TableSpec, active: u32) -> Result<()> {
+    spec.tied_deletes
+        .map_or(Ok(()), |_| Feature::RERUNS.require(active))
 }

@@ -5,7 +5,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use futures::future::{BoxFuture, join_all};
-use tidegate_apply::{FileStamp, SourceFile, SourceInput};
+use tidegate_apply::{FileAdmission, FileStamp, SourceFile, SourceInput};
+use tidegate_change::file_trace::FileTrace;
 use tidegate_change::{Code, Error, Result};
 use tidegate_cluster::worker::{ObjectGate, SourceGate};
 use tidegate_decode::FileFormat;
@@ -161,6 +162,8 @@ fn shared_files(
         files.push(SourceFile {
             name,
             stamp: FileStamp::of(&path).map_err(|e| Error::io(path.display(), e))?,
+            trace: FileTrace::of_file(&path),
+            admission: FileAdmission::default(),
             input: SourceInput::Shared(path),
             format,
             origin: None,

@@ -6,7 +6,9 @@ use std::path::{Path, PathBuf};
 
 use futures::future::BoxFuture;
 use tidegate_apply::job::{self, Activity, HashInput};
-use tidegate_apply::work::{FileStamp, SourceFile, SourceInput};
+use tidegate_apply::work::{FileAdmission, FileStamp, SourceFile, SourceInput};
+use tidegate_change::file_trace::FileTrace;
+use tidegate_change::mutants::{Mutant, is_on};
 use tidegate_change::{Code, Digest, Error, Result};
 use tidegate_cluster::{JobKind, JobSize, Workers, with_pool};
 use tidegate_decode::{FileFormat, is_data_file, is_unfinished};
@@ -209,12 +211,14 @@ impl SourceSet {
         spool: &Spool,
     ) -> Result<()> {
         for LocalFile { name, input } in local_files(std::slice::from_ref(argument), selection)? {
-            let path = match input {
-                LocalInput::File(path) => path,
+            let (trace, path) = match input {
+                LocalInput::File(path) => (FileTrace::of_file(&path), path),
                 // It is read twice: for the digest, then for its events.
-                LocalInput::Once(stream) => self.spool_stream(&name, &stream, spool.directory())?,
+                LocalInput::Once(stream) => {
+                    (None, self.spool_stream(&name, &stream, spool.directory())?)
+                }
             };
-            self.push(name, path, format);
+            self.push(name, path, format).trace = trace;
         }
         Ok(())
     }
@@ -228,8 +232,13 @@ impl SourceSet {
         Ok(self.spool.insert(directory).path().to_owned())
     }
 
-    pub(crate) fn push(&mut self, name: String, path: PathBuf, format: Option<FileFormat>) {
-        self.files.push(SourceFile {
+    pub(crate) fn push(
+        &mut self,
+        name: String,
+        path: PathBuf,
+        format: Option<FileFormat>,
+    ) -> &mut SourceFile {
+        self.files.push_mut(SourceFile {
             name,
             // What cannot be looked at now cannot be opened later.
             stamp: FileStamp::of(&path).ok().flatten(),
@@ -237,7 +246,9 @@ impl SourceSet {
             format,
             origin: None,
             written_ms: None,
-        });
+            trace: None,
+            admission: FileAdmission::default(),
+        })
     }
 
     /// The digest of names and bytes of all files: what the submitter sent, and nothing of the table. Workers compute
@@ -318,6 +329,15 @@ impl SourceSet {
         })
     }
 
+    /// The same for dated directories.
+    pub(crate) fn with_dates(&self, digest: Digest) -> Digest {
+        let directories = self.files.iter().flat_map(SourceFile::directories_above);
+        let dated = directories.filter(|name| !name.contains('=') && !is_on(Mutant::IgnoresDates));
+        dated.fold(digest, |digest, name| {
+            Digest::of(format!("{digest}/{name}").as_bytes())
+        })
+    }
+
     fn spool_stream(&mut self, name: &str, stream: &LocalStream, spool: &Path) -> Result<PathBuf> {
         fs::create_dir_all(spool).map_err(|e| Error::io(spool.display(), e))?;
         let path = spool.join(format!(
@@ -347,6 +367,8 @@ pub(super) async fn object_files(
     let objects = stores::objects_at(stores, address, selection, directory).await?;
     let files = objects.into_iter().map(|(name, object)| SourceFile {
         name,
+        trace: Some(FileTrace::of_key(&object.version().key)),
+        admission: FileAdmission::default(),
         input: SourceInput::Object(object),
         format,
         stamp: None,

@@ -228,6 +228,7 @@ impl Eraser {
 
     /// Asks all nodes to clean up. Returns those that have not done so in time.
     async fn scrub_nodes(&self) -> Result<Vec<NodeId>> {
+        super::SealedValues::discard_all(&self.tables).await?;
         self.tables
             .coordinator
             .privacy

@@ -21,6 +21,7 @@ mod remains;
 mod report;
 mod resume;
 mod scrub;
+mod sealed_values;
 mod secrets;
 mod shared_rejects;
 mod staged;
@@ -55,6 +56,7 @@ use crate::embedded::checkpoints::{CheckpointReader, MirrorProbe};
 use crate::reader::Reader;
 use crate::reader::description::resolved_spec;
 use crate::runtime::within;
+pub use sealed_values::SealedValues;
 
 /// How long the files are searched before a job is recorded. From then on, the table's batches wait for the job.
 const EARLY_SEARCH_TIMEOUT: Duration = Duration::from_secs(20);

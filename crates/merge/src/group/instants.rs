@@ -21,6 +21,10 @@ pub(crate) struct Instant {
     pub(super) deletes: u32,
     /// Different contents among its upserts.
     pub(super) contents: u32,
+    /// Whether its last event is an upsert.
+    ends_with_upsert: bool,
+    /// Whether its outcome depends on the order of different events whose numbers give none.
+    pub(crate) is_undecided: bool,
 }
 
 impl Instant {
@@ -38,6 +42,11 @@ impl Instant {
         } else {
             deletes
         }
+    }
+
+    /// The ties that remain if the only order that can be trusted is that a delete follows its row.
+    pub(crate) fn doubtful_ties(&self) -> u64 {
+        self.ties(self.ends_with_upsert)
     }
 
     /// Losers: all different contents but one. The delete is one of them where deletes mean anything.
@@ -87,7 +96,63 @@ impl Instants {
                 .push(values.as_ref().map(Comparable::new).transpose()?);
         }
         found.mark_copies(rules, events, leaves, order)?;
+        if rules.ties.checks.refuses_unordered {
+            let mut list = std::mem::take(&mut found.list);
+            for instant in &mut list {
+                let rows = instant_events(order, instant);
+                instant.is_undecided =
+                    found.lacks_order(rules, (events, arrival), leaves, instant, rows);
+            }
+            found.list = list;
+        }
         Ok(found)
+    }
+
+    /// Whether two different events of an instant have no order, and no later one of it makes both irrelevant.
+    fn lacks_order(
+        &self,
+        rules: &MergeRules,
+        (events, arrival): (&Events, ArrivalOf<'_>),
+        leaves: &EventLeaves,
+        instant: &Instant,
+        rows: impl Iterator<Item = u32>,
+    ) -> bool {
+        // Each event with its number and, if it is an upsert, its place among the compared ones.
+        let mut places = position(instant.first)..;
+        let mut place_of = |row| {
+            is_upsert(rules, events, row)
+                .then(|| places.next())
+                .flatten()
+        };
+        let all = Vec::from_iter(rows.map(|row| (row, arrival(row).0, place_of(row))));
+        let differ = |first: Option<usize>, second: Option<usize>| match first.zip(second) {
+            Some((first, second)) => self.compare_contents(leaves, first, second).is_ne(),
+            None => first.is_some() != second.is_some(),
+        };
+
+        // An event without a number sorts first, and has no order with any other.
+        let lacks_number = all.first().is_some_and(|(_, number, _)| *number == 0);
+        for peers in all.chunk_by(|a, b| lacks_number || a.1 == b.1).rev() {
+            let (row, _, first) = peers[0];
+            if peers.iter().any(|(.., place)| differ(first, *place)) {
+                return true;
+            }
+            if replaces_earlier(rules, events, leaves, row) {
+                break;
+            }
+        }
+        false
+    }
+
+    /// The instants of one group.
+    pub(crate) fn of_group(&self, group: usize) -> &[Instant] {
+        let first = self
+            .list
+            .partition_point(|instant| position(instant.group) < group);
+        let end = self
+            .list
+            .partition_point(|instant| position(instant.group) <= group);
+        &self.list[first..end]
     }
 
     fn find_in_group(
@@ -115,6 +180,10 @@ impl Instants {
                 upserts: handle(upserts),
                 deletes: handle(instant.len() - upserts),
                 contents: 0,
+                ends_with_upsert: instant
+                    .last()
+                    .is_some_and(|row| is_upsert(rules, events, *row)),
+                is_undecided: false,
             });
         }
     }
@@ -145,8 +214,9 @@ impl Instants {
                 self.mark(row)?;
             }
             if instant.deletes > 1 {
-                let deletes = instant_deletes(rules, events, order, instant);
-                for row in deletes.into_iter().skip(1) {
+                let deletes =
+                    instant_events(order, instant).filter(|row| !is_upsert(rules, events, *row));
+                for row in deletes.skip(1) {
                     self.mark(row)?;
                 }
             }
@@ -216,23 +286,31 @@ pub(crate) fn is_upsert(rules: &MergeRules, events: &Events, row: u32) -> bool {
             .is_some_and(|kind| *kind == EventKind::Upsert)
 }
 
-/// The deletes of an instant, in order.
-fn instant_deletes(
+/// Whether an event leaves no value of the events before it.
+pub(crate) fn replaces_earlier(
     rules: &MergeRules,
     events: &Events,
-    order: &Order,
-    instant: &Instant,
-) -> Vec<u32> {
+    leaves: &EventLeaves,
+    row: u32,
+) -> bool {
+    if is_upsert(rules, events, row) {
+        leaves.is_full(row)
+    } else {
+        rules.mode == MergeMode::Last
+    }
+}
+
+/// The events of an instant, in order.
+fn instant_events<'a>(order: &'a Order, instant: &Instant) -> impl Iterator<Item = u32> + use<'a> {
+    let first = instant.row;
     let group = position(instant.group);
     let start = bound(order.starts.get(group));
     let end = bound(order.starts.get(group + 1));
     let rows = order.rows.get(start..end).unwrap_or_default();
     rows.iter()
         .copied()
-        .skip_while(|row| *row != instant.row)
+        .skip_while(move |row| *row != first)
         .take(position(instant.deletes + instant.upserts))
-        .filter(|row| !is_upsert(rules, events, *row))
-        .collect()
 }
 
 pub(super) fn bound(value: Option<&u32>) -> usize {

@@ -16,7 +16,7 @@ use arrow::array::{ArrayRef, UInt32Array};
 use tidegate_change::sequence::SequenceBytes;
 
 use crate::resolve::state::schema_number;
-use crate::sequences::{NONE, Pool, position};
+use crate::sequences::{NONE, Pool, handle, position};
 use crate::{
     ArrivalOf, Error, Events, FileBounds, MergeMode, MergeRules, Result, RowHead, Spared,
     StoredRef, arrival_by_row,
@@ -39,6 +39,8 @@ pub struct Grouped {
     pub(crate) keys: Vec<ArrayRef>,
     /// The events that revise carried values (R-K6).
     pub(crate) revisions: HashSet<u32>,
+    /// By event: whether it is a row of a full load. Empty unless the batch has one beside its changes.
+    loaded: Vec<bool>,
     order: Order,
     pool: Pool,
 }
@@ -85,6 +87,17 @@ impl Grouped {
         let start = bound(self.order.starts.get(group));
         let end = bound(self.order.starts.get(group + 1));
         self.order.rows.get(start..end).unwrap_or_default()
+    }
+
+    /// Whether an event is a row of a full load, which loses its ties with stored events (R-T7).
+    pub(crate) fn is_loaded(&self, event: u32) -> bool {
+        self.loaded.get(position(event)) == Some(&true)
+    }
+
+    /// Whether a delete of the group may be an old image, which only the row that its upsert replaces can prove (R-T8).
+    fn may_have_old_image(&self, rules: &MergeRules, group: usize) -> bool {
+        let mut instants = self.instants.of_group(group).iter();
+        rules.ties.checks.judges_deletes && instants.any(instants::Instant::is_mixed)
     }
 
     /// The events of a group, divided by sequence.
@@ -134,7 +147,8 @@ impl Grouped {
         let Some(oldest) = self.rows(group).first() else {
             return true;
         };
-        if self.pool.compare_bytes(*oldest, newest).is_le() {
+        if self.pool.compare_bytes(*oldest, newest).is_le() || self.may_have_old_image(rules, group)
+        {
             return true;
         }
         match rules.mode {
@@ -155,6 +169,7 @@ impl Grouped {
     pub fn asks_head(&self, rules: &MergeRules, group: usize) -> bool {
         rules.mode == MergeMode::Last
             && !rules.feed
+            && !self.may_have_old_image(rules, group)
             && (self.deletes(group) || self.reduced.supplies_all(group))
     }
 
@@ -259,6 +274,7 @@ impl Grouped {
             instants: Instants::default(),
             late_deletes: LateDeletes::default(),
             revisions: HashSet::new(),
+            loaded: Vec::new(),
             reduced: Reduced::empty(groups, rules.leaves.len()),
             order: Order {
                 rows: Vec::new(),
@@ -321,7 +337,9 @@ pub fn group_by_arrival(
         .map(|column| crate::values::take_or_share(column, &firsts))
         .collect::<Result<Vec<_>, _>>()
         .map_err(|e| Error::internal("keys cannot be gathered").with_source(e))?;
+    let all = (0..handle(events.len())).take_while(|_| rules.ties.checks.has_load);
     Ok(Grouped {
+        loaded: all.map(|event| arrival(event).0 == 0).collect(),
         revisions: rules.revisions.among(rules, &events)?,
         late_deletes: LateDeletes::find(rules, &events, &pool, &order, arrival),
         leaves,

@@ -39,6 +39,8 @@ pub struct Event {
     pub(super) is_copy: bool,
     /// Whether it replaces values that a key change carried (R-K6).
     pub(super) is_revision: bool,
+    /// Whether it is a row of a full load, which loses a tie with a stored record (R-T7).
+    pub(super) is_loaded: bool,
 }
 
 impl Event {
@@ -53,9 +55,18 @@ impl Changes {
     /// Groups events by key.
     ///
     /// # Errors
-    /// `INTERNAL` if the events do not match the layout.
+    /// `TABLE_WOULD_DIFFER` for a tie without an order; `INTERNAL` if the events do not match the layout.
     pub fn new(rules: &HistoryRules, events: Events, arrival: ArrivalOf<'_>) -> Result<Self> {
         let grouped = group_by_arrival(&rules.merge, events.with_own_payload()?, arrival)?;
+        // Every instant is a row version.
+        if grouped
+            .instants
+            .list
+            .iter()
+            .any(|instant| instant.is_undecided)
+        {
+            return Err(rules.merge.ties.unordered());
+        }
         let values = &grouped.leaves.values;
         let leaves = rules
             .leaves
@@ -100,6 +111,7 @@ impl Changes {
                 deleted: (!is_upsert && self.compares_deletes).then(image),
                 is_copy: self.grouped.instants.is_copy(row),
                 is_revision: self.grouped.revisions.contains(&row),
+                is_loaded: self.grouped.is_loaded(row),
             }
         })
     }

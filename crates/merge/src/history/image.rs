@@ -179,22 +179,33 @@ impl Image {
         self.join(rules, earlier)
     }
 
-    /// Whether this delete has a value that differs from that of the first of the upserts that sets it (R-T8).
-    pub(super) fn differs_from(
+    /// Whether this delete has the values of a state, apart from its sequence (R-T8).
+    pub(super) fn is_old_image_of(&self, rules: &HistoryRules, state: &Self) -> Result<bool> {
+        let ties = &rules.merge.ties;
+        let has_value = |leaf: &usize| {
+            self.authors(*leaf) && self.non_null(*leaf).is_some() && !ties.is_of_sequence(*leaf)
+        };
+        let leaves = ties.compared.iter().copied().filter(has_value);
+        Ok(self.compare(state, leaves)?.is_eq())
+    }
+
+    /// The leaves in which this delete differs from the first of the upserts that sets them (R-T8).
+    pub(super) fn differing_from(
         &self,
         rules: &HistoryRules,
         upserts: [Option<&Self>; 2],
-    ) -> Result<bool> {
+    ) -> Result<Vec<usize>> {
+        let mut differing = Vec::new();
         for leaf in rules.merge.ties.compared.iter().copied() {
             if self.authors(leaf)
                 && self.non_null(leaf).is_some()
                 && let Some(upsert) = upserts.iter().flatten().find(|own| own.authors(leaf))
                 && self.compare(upsert, [leaf])?.is_ne()
             {
-                return Ok(true);
+                differing.push(leaf);
             }
         }
-        Ok(false)
+        Ok(differing)
     }
 
     /// Fills the leaves that are not authored from the previous state, or else with their defaults.

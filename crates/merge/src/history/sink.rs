@@ -11,6 +11,7 @@ use arrow::compute::kernels::zip::zip;
 use arrow::compute::take;
 use arrow::datatypes::{DataType, Field, FieldRef, Fields, Schema};
 use tidegate_change::history::flags;
+use tidegate_change::source::OldImages;
 use tidegate_change::{Counters, hidden, types};
 
 use super::record::{Bound, PATH_SEPARATOR};
@@ -31,6 +32,7 @@ pub struct Sink {
     pub(super) dead: Vec<RecordPlace>,
     pub(super) counters: Counters,
     pub(super) tie_example: Option<u32>,
+    pub(super) old_images: OldImages,
 }
 
 /// What must be written.
@@ -48,6 +50,8 @@ pub struct Writes {
     pub counters: Counters,
     /// A key with a tie (R-T5).
     pub tie_example: Option<u32>,
+    /// What the tied deletes have shown (R-T8).
+    pub old_images: OldImages,
 }
 
 impl Sink {
@@ -118,6 +122,7 @@ impl Sink {
             dead: self.dead,
             counters: self.counters,
             tie_example: self.tie_example,
+            old_images: self.old_images,
         })
     }
 }

@@ -26,6 +26,10 @@ struct Instant {
     is_taken: bool,
     /// An upsert whose values replace those of the stored record (R-K6).
     revision: Option<Image>,
+    /// The values that the last upsert of the batch has replaced at this sequence.
+    replaced: Option<Image>,
+    /// The leaves in which an unproven old image differs from the upserts (R-T8).
+    doubted: Vec<usize>,
 }
 
 /// The history of one key, fed in ascending sequence order; a stored record comes before the events of its sequence.
@@ -88,6 +92,8 @@ impl<'a> Timeline<'a> {
             image: None,
             partial: None,
             revision: None,
+            replaced: None,
+            doubted: Vec::new(),
         });
         Ok(())
     }
@@ -110,6 +116,10 @@ impl<'a> Timeline<'a> {
         {
             self.complete(sink)?;
         }
+        if event.is_loaded && self.open.as_ref().is_some_and(|open| open.stored.is_some()) {
+            sink.counters.duplicates += 1;
+            return Ok(true);
+        }
         let order = Some(event.sequence()).cmp(&self.head.as_ref());
         if event.image.is_some() {
             self.state.arrived_ms = NEVER_PURGED;
@@ -126,6 +136,8 @@ impl<'a> Timeline<'a> {
             partial: None,
             is_taken: false,
             revision: None,
+            replaced: None,
+            doubted: Vec::new(),
         });
         open.at.time = open.at.time.into_iter().chain(time).min();
         let ties = &rules.merge.ties;
@@ -138,14 +150,28 @@ impl<'a> Timeline<'a> {
             sink.counters.late += u64::from(!is_duplicate && order.is_lt());
             // Where the batch wins, an event that equals the stored one still competes within it.
             let competes = !is_duplicate || (ties.later_wins && !event.is_copy);
+            let is_second = open.stored.is_some() || open.image.is_some() || open.deletes;
+            let is_doubtful = ties.checks.is_truncated && event.image.is_some() && is_second;
             is_tie = match ties.is_ordered() {
-                true => ties.stored_wins() && open.stored.is_some() && !is_duplicate,
+                true => {
+                    (is_doubtful || (ties.stored_wins() && open.stored.is_some())) && !is_duplicate
+                }
                 false => competes && std::mem::replace(&mut open.is_taken, true),
             };
         }
         match event.image {
-            None => is_tie |= open.delete(rules, event.deleted.as_ref())?,
+            None => {
+                let previous = self
+                    .previous
+                    .as_ref()
+                    .and_then(|previous| previous.image.as_ref());
+                is_tie |= open.delete(rules, (event.deleted.as_ref(), previous), sink)?;
+            }
             Some(image) if ties.is_ordered() => {
+                if ties.checks.judges_deletes {
+                    open.replaced = open.image.as_ref().or_else(|| open.stored_image()).cloned();
+                    open.doubted.clear();
+                }
                 open.image = Some(image.after(rules, open.image.take())?);
             }
             Some(image) if image.inherited.is_empty() => join(rules, &mut open.image, Some(image))?,
@@ -179,6 +205,9 @@ impl<'a> Timeline<'a> {
             return Ok(());
         };
         next.settle(self.rules)?;
+        let ties = &self.rules.merge.ties;
+        let doubted = next.doubted.drain(..).map(|leaf| ties.column_of(leaf));
+        sink.old_images.doubted_columns.extend(doubted);
         let stored = next.stored.as_ref();
         let previous = self.previous.take();
         let (end, start) = match stored.filter(|(step, _)| step.follows_gap) {
@@ -308,7 +337,13 @@ impl Instant {
     }
 
     /// Adds a delete, which removes the upserts before it unless it is their old image (R-T8). Returns whether it is.
-    fn delete(&mut self, rules: &HistoryRules, values: Option<&Image>) -> Result<bool> {
+    /// `previous` is the state before this instant.
+    fn delete(
+        &mut self,
+        rules: &HistoryRules,
+        (values, previous): (Option<&Image>, Option<&Image>),
+        sink: &mut Sink,
+    ) -> Result<bool> {
         let ties = &rules.merge.ties;
         self.deletes = true;
         let Some(values) = values else {
@@ -320,9 +355,18 @@ impl Instant {
         }
         // Without an order, the deletes of a batch apply before its upserts.
         let earlier = self.image.as_ref().filter(|_| ties.is_ordered());
-        if values.differs_from(rules, [earlier, self.stored_image()])? {
+        let differing = values.differing_from(rules, [earlier, self.stored_image()])?;
+        if !differing.is_empty() {
+            let mut is_proven = false;
+            for state in self.replaced.iter().chain(previous) {
+                is_proven |= values.is_old_image_of(rules, state)?;
+            }
+            sink.old_images.is_proven |= is_proven;
+            self.doubted
+                .extend(differing.into_iter().filter(|_| !is_proven));
             return Ok(true);
         }
+        self.doubted.clear();
         self.is_removed = true;
         self.image.take_if(|_| ties.is_ordered());
         Ok(false)

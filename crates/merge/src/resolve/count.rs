@@ -87,10 +87,14 @@ impl Counter<'_> {
                     self.grouped.revisions.contains(event)
                         && self.state.pool.is_equal(*event, instant.row)
                 });
-            let ties = if rejected || is_revised || self.rules.ties.is_ordered() {
+            let ties = if rejected || is_revised {
                 0
-            } else {
+            } else if !self.rules.ties.is_ordered() {
                 instant.ties(with_deletes)
+            } else if self.rules.ties.checks.is_truncated {
+                instant.doubtful_ties()
+            } else {
+                0
             };
             if ties > 0 {
                 counted.counters.ties += ties;
@@ -185,6 +189,7 @@ impl Counter<'_> {
         is_stored: impl Fn(u32, bool) -> bool,
     ) {
         let (mut met, mut has_upsert, mut duplicates) = (0, false, 0);
+        let mut has_other_upsert = false;
         for event in self.grouped.rows(group) {
             let meets = self.counts(*event)
                 && !self.grouped.instants.is_copy(*event)
@@ -193,7 +198,9 @@ impl Counter<'_> {
                 met += 1;
                 let is_upsert = is_upsert(self.rules, &self.grouped.events, *event);
                 has_upsert |= is_upsert;
-                duplicates += u64::from(is_stored(*event, is_upsert));
+                let is_duplicate = is_stored(*event, is_upsert);
+                duplicates += u64::from(is_duplicate);
+                has_other_upsert |= is_upsert && !is_duplicate;
             }
         }
         if met == 0 {
@@ -201,7 +208,8 @@ impl Counter<'_> {
         }
         counted.counters.duplicates += duplicates;
         let ties = &self.rules.ties;
-        if ties.stored_wins() && met > duplicates {
+        let is_doubtful = ties.checks.is_truncated && has_other_upsert;
+        if (ties.stored_wins() || is_doubtful) && met > duplicates {
             counted.counters.ties += met - duplicates;
             counted.tie_example.get_or_insert_with(|| handle(group));
         }

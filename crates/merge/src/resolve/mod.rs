@@ -11,9 +11,11 @@ mod output;
 pub(crate) mod removals;
 pub(crate) mod state;
 pub(crate) mod ties;
+mod unordered;
 mod visible;
 
 use arrow::array::{Array, ArrayRef, RecordBatch};
+use tidegate_change::source::OldImages;
 use tidegate_change::{Code, Counters};
 
 use crate::feed::{Change, change_rows};
@@ -52,6 +54,8 @@ pub struct Merged {
     pub counters: Counters,
     /// A group in which a tie was met (R-T5).
     pub tie_example: Option<u32>,
+    /// What the tied deletes have shown (R-T8).
+    pub old_images: OldImages,
     /// Events that were not taken: row of the events and why (R-G4), by row.
     pub rejects: Vec<(u32, Code)>,
     /// Bounds of `rows`, for the file that takes all of them.
@@ -61,10 +65,11 @@ pub struct Merged {
 /// Joins the groups with their stored state.
 ///
 /// # Errors
-/// `INTERNAL` when the stored parts disagree with the layout.
+/// `TABLE_WOULD_DIFFER` for a tie without an order; `INTERNAL` when the stored parts disagree with the layout.
 pub fn resolve(rules: &MergeRules, grouped: &Grouped, stored: &Stored<'_>) -> Result<Merged> {
     let keys = (grouped.key_columns(), grouped.len());
     let state = State::new(rules, &grouped.events, keys, stored)?;
+    unordered::refuse(rules, grouped, stored, &state)?;
     let ties = StoredTies::find(rules, grouped, stored, &state)?;
     let horizon = rules.rejecting_horizon();
     let search = RemovalSearch {
@@ -136,6 +141,7 @@ pub fn resolve(rules: &MergeRules, grouped: &Grouped, stored: &Stored<'_>) -> Re
         feed,
         counters,
         tie_example: counted.tie_example,
+        old_images: removals.evidence.clone(),
         rejects: counted.rejects,
         bounds,
     })

@@ -53,6 +53,8 @@ impl Gatherer<'_> {
         columns.extend(self.hidden(&outcomes)?);
         if self.rules.layout.position.is_some() {
             columns.push(self.key(0, &UInt32Array::from(groups.to_vec()))?);
+            // Only the caller knows where the batch stands in the table's order.
+            columns.push(new_null_array(&DataType::Int64, groups.len()));
         }
         let schema = self.rules.layout.file_schema();
         RecordBatch::try_new(schema, columns).map_err(failed)

@@ -11,6 +11,9 @@
 //! upsert Lima, delete Lima, upsert Rome            Rome, with no value of the first upsert
 //! ```
 //!
+//! A delete with other values is only proven to be an old image if it equals the row that the upsert replaced. Without that
+//! proof it is reported as doubted, and the caller decides.
+//!
 //! `decide` lets a delete apply before the upserts of its sequence. This module therefore walks the events of each such
 //! key in order, starting from its stored row, and reports the upserts and stored rows that `decide` must not see. Each
 //! step depends only on what the table would store before it, so the end of a batch can fall anywhere.
@@ -20,6 +23,7 @@
 
 use arrow::array::{Array, ArrayRef, UInt32Array};
 use arrow::compute::take;
+use tidegate_change::source::OldImages;
 
 use crate::group::instants::is_upsert;
 use crate::resolve::state::State;
@@ -47,6 +51,7 @@ pub(crate) struct TiedDeletes {
     keys: Vec<KeyRemoval>,
     /// The group of each delete that was taken for an old image.
     pub(super) old_images: Vec<u32>,
+    pub(super) evidence: OldImages,
 }
 
 /// The greatest upserts of a key so far, which have one sequence.
@@ -61,6 +66,8 @@ struct TopInstant {
     deletes: Vec<u32>,
     is_deleted: bool,
     has_floor: bool,
+    /// The leaves in which an unproven old image differs from them.
+    doubted: Vec<usize>,
 }
 
 /// The values of one leaf: by compared event, and by compared key.
@@ -109,8 +116,7 @@ impl RemovalSearch<'_> {
         let leaves = self.compared_leaves(&groups)?;
         let mut first = 0;
         for (number, group) in groups.into_iter().enumerate() {
-            let differs = |top: &TopInstant, delete| self.differs(&leaves, (top, number), delete);
-            self.walk(&mut found, group, first, differs);
+            self.walk(&mut found, (group, number), first, &leaves);
             first += self.grouped.rows(group).len();
         }
         Ok(found)
@@ -123,6 +129,10 @@ impl RemovalSearch<'_> {
             return Vec::new();
         }
         let is_tied = |(group, own): &(usize, &StoredRef)| {
+            let mut events = self.grouped.event_rows(*group);
+            if ties.checks.has_load && events.any(|event| self.is_overtaken_load(*group, event)) {
+                return true;
+            }
             let StoredRef::Row(row) = **own else {
                 return ties.stored_wins() && matches!(own, StoredRef::Tombstone(_));
             };
@@ -174,13 +184,14 @@ impl RemovalSearch<'_> {
         Ok(leaves)
     }
 
-    /// Applies the events of a key in order. `first` is the place of its first event among the compared ones.
+    /// Applies the events of a key in order. `first` is the place of its first event among the compared ones, and
+    /// `number` that of the key.
     fn walk(
         &self,
         found: &mut TiedDeletes,
-        group: usize,
+        (group, number): (usize, usize),
         first: usize,
-        differs: impl Fn(&TopInstant, usize) -> bool,
+        leaves: &[TiedLeaf],
     ) {
         let (ties, grouped, pool) = (&self.rules.ties, self.grouped, &self.state.pool);
         let row = self.row_of(group);
@@ -193,6 +204,7 @@ impl RemovalSearch<'_> {
             ..TopInstant::default()
         };
         let mut last_delete = NONE;
+        let mut upserts = Vec::new();
         for (place, event) in (first..).zip(grouped.event_rows(group)) {
             if pool.is_below(event, stored) {
                 continue;
@@ -203,14 +215,34 @@ impl RemovalSearch<'_> {
                 let may_remove = ties.removes()
                     && grouped.late_deletes.newer_upsert(event) == NONE
                     && !(ties.stored_wins() && top.row.is_some());
-                if is_tied && (top.is_deleted || (may_remove && !differs(&top, place))) {
+                if !is_tied {
+                    top.doubted.clear();
+                    continue;
+                }
+                let differing = self.differing(leaves, (&top, number), place);
+                if top.is_deleted || (may_remove && differing.is_empty()) {
                     top.is_deleted = true;
                     top.deletes.push(event);
-                } else if is_tied {
-                    top.has_floor = true;
-                    found.old_images.extend(may_remove.then(|| handle(group)));
+                    top.doubted.clear();
+                    continue;
                 }
-            } else if ties.stored_wins() && self.has_stored_delete(group, event) {
+                top.has_floor = true;
+                if may_remove {
+                    found.old_images.push(handle(group));
+                    // An update replaces the state before its last upsert, or before all upserts of its sequence.
+                    let mut replaced = [top.upserts.len().min(1), top.upserts.len()].into_iter();
+                    let is_proven = replaced.any(|count| {
+                        let earlier = &upserts[..upserts.len() - count];
+                        count > 0
+                            && self.equals_state(leaves, (earlier, row.map(|_| number)), place)
+                    });
+                    found.evidence.is_proven |= is_proven;
+                    top.doubted
+                        .extend(differing.into_iter().filter(|_| !is_proven));
+                }
+            } else if (ties.stored_wins() && self.has_stored_delete(group, event))
+                || self.is_overtaken_load(group, event)
+            {
                 found.leave_out(grouped, [event]);
             } else {
                 if top.is_deleted {
@@ -225,8 +257,12 @@ impl RemovalSearch<'_> {
                     };
                 }
                 top.upserts.push((place, event));
+                top.doubted.clear();
+                upserts.push((place, event));
             }
         }
+        let doubted = top.doubted.iter().map(|leaf| ties.column_of(*leaf));
+        found.evidence.doubted_columns.extend(doubted);
         if top.is_deleted && self.rules.mode == MergeMode::Flagged {
             // The row keeps its values, including those of older upserts, which these deletes would clear.
             found.leave_out(grouped, top.deletes);
@@ -237,16 +273,49 @@ impl RemovalSearch<'_> {
         }
     }
 
-    /// Whether a delete has a value that differs from the one that was set at its sequence. `number` is the place of
+    /// Whether a delete has the values that a key had after these upserts, apart from its sequence. `stored` is the place
+    /// of the key among the compared ones, if it has a stored row.
+    fn equals_state(
+        &self,
+        leaves: &[TiedLeaf],
+        (upserts, stored): (&[(usize, u32)], Option<usize>),
+        delete: usize,
+    ) -> bool {
+        let is_compared = |tied: &&TiedLeaf| {
+            tied.values.is_valid(delete) && !self.rules.ties.is_of_sequence(tied.leaf)
+        };
+        leaves.iter().filter(is_compared).all(|tied| {
+            let is_author =
+                |(_, event): &&(usize, u32)| self.grouped.leaves.authors(tied.leaf, *event);
+            match (upserts.iter().rfind(is_author), stored) {
+                (Some((place, _)), _) => tied.events.compare(delete, &tied.events, *place).is_eq(),
+                (None, Some(key)) => tied.events.compare(delete, &tied.stored, key).is_eq(),
+                (None, None) => false,
+            }
+        })
+    }
+
+    /// Whether an event is a row of a full load, and the table has an upsert or a delete with its sequence.
+    fn is_overtaken_load(&self, group: usize, event: u32) -> bool {
+        let is_tied = |row| {
+            self.state
+                .pool
+                .is_equal(event, self.state.rows.sequence(row))
+        };
+        self.grouped.is_loaded(event)
+            && (self.row_of(group).is_some_and(is_tied) || self.has_stored_delete(group, event))
+    }
+
+    /// The leaves in which a delete has another value than the one that was set at its sequence. `number` is the place of
     /// the key among the compared ones.
-    fn differs(
+    fn differing(
         &self,
         leaves: &[TiedLeaf],
         (top, number): (&TopInstant, usize),
         delete: usize,
-    ) -> bool {
-        let mut with_value = leaves.iter().filter(|own| own.values.is_valid(delete));
-        with_value.any(|own| {
+    ) -> Vec<usize> {
+        let with_value = leaves.iter().filter(|own| own.values.is_valid(delete));
+        let differing = with_value.filter(|own| {
             let mut upserts = top.upserts.iter();
             let author = upserts.rfind(|(_, event)| self.grouped.leaves.authors(own.leaf, *event));
             let is_stored = |row| {
@@ -260,7 +329,8 @@ impl RemovalSearch<'_> {
                         && own.events.compare(delete, &own.stored, number).is_ne()
                 }
             }
-        })
+        });
+        differing.map(|tied| tied.leaf).collect()
     }
 
     fn is_upsert(&self, event: u32) -> bool {

@@ -56,6 +56,10 @@ pub(super) struct SourceSection {
     #[serde(default = "default_settle", with = "duration")]
     #[schemars(with = "String")]
     settle: Duration,
+    /// With `false`, a file that has grown or changed is skipped. With `true`, a changed file never stops an append table.
+    #[serde(default)]
+    #[schemars(with = "bool")]
+    allow_overwrites: Option<bool>,
 }
 
 fn default_settle() -> Duration {
@@ -99,6 +103,7 @@ impl SourceFields for SourceSection {
                 base,
                 file_format: file_format.transpose()?,
                 settle: self.settle,
+                allow_overwrites: self.allow_overwrites,
                 starting_version: self.starting_version,
                 skip_change_commits: self.skip_change_commits,
             },

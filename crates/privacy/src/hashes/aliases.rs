@@ -1,13 +1,14 @@
-//! Recognizes the erased rows of a mirrored table without a key, whose row ids change with every copy.
+//! Recognizes the erased rows of a table without a key, whose row ids change with every copy or corrected file.
 //!
 //! An alias is the hash of what stays the same: the part of the id that is derived from the row's values, or the values
 //! by which a condition selected the row. The ledger treats it like a key.
 
 use std::sync::Arc;
 
-use arrow::array::{ArrayRef, AsArray, StringArray};
+use arrow::array::{ArrayRef, AsArray, Int64Array, StringArray};
 use tidegate_change::Result;
 use tidegate_change::capture::row_id_key;
+use tidegate_change::position::FileKey;
 use tidegate_change::spec::{ResolvedSpec, SourceFormat, TableLayout};
 
 use super::{ErasedHash, KeyHasher};
@@ -52,6 +53,19 @@ pub fn of_values(
     hasher
         .derived(&format!("columns\0{}", names.join("\0")))
         .hashes(columns)
+}
+
+/// The alias of each record of a file, given its key in an append table. It depends only on the record's values.
+///
+/// # Errors
+/// `INTERNAL` if the hashes cannot be computed.
+pub fn of_file_records(hasher: &KeyHasher, keys: &ArrayRef) -> Result<Vec<Option<ErasedHash>>> {
+    let Some(keys) = keys.as_binary_opt::<i32>() else {
+        return Ok(vec![None; keys.len()]);
+    };
+    let digest = |key: Option<&[u8]>| Some(FileKey::parse(key?)?.digest.cast_signed());
+    let digests: Int64Array = keys.iter().map(digest).collect();
+    hasher.derived("file record").hashes(&[Arc::new(digests)])
 }
 
 #[cfg(test)]

@@ -29,6 +29,17 @@ impl fmt::Debug for NameKey {
 }
 
 impl NameKey {
+    /// Whether a name or a batch id was derived from content, whether or not it is keyed.
+    #[must_use]
+    pub fn is_derived(name: &str) -> bool {
+        FORMS.into_iter().any(|(prefix, digits)| {
+            let digest = name
+                .strip_prefix(prefix)
+                .and_then(|rest| rest.get(..digits));
+            digest.is_some_and(|digest| digest.bytes().all(|byte| byte.is_ascii_hexdigit()))
+        })
+    }
+
     /// Keys the plain name with which a text starts; None if it starts with none.
     #[must_use]
     pub fn key_name(&self, text: &str) -> Option<String> {

@@ -6,9 +6,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use tidegate_apply::NameKey;
 use tidegate_apply::work::{SourceFile, SourceInput};
 use tidegate_change::spec::Dialect;
 use tidegate_change::{BatchId, BatchResult, Code, Digest, Error, Result, StopRemedy};
+use tidegate_cluster::format::Feature;
 use tidegate_cluster::metadata::{
     BatchKey, Job, JobOutcome, JobRequest, JobType, OffsetRange, Passable, ProducerSequence,
     TableId, WORK_BYTES_MAX,
@@ -16,6 +18,7 @@ use tidegate_cluster::metadata::{
 use tidegate_engine::ApplyOptions;
 use tidegate_engine::batches::{BatchStatus, Run, Runner, require_room};
 use tidegate_engine::embedded::{Submission, check_options};
+use tidegate_engine::files::StoredLedger;
 use tidegate_engine::input::{DigestKeys, FileSelection, Places, SourceSet};
 use tidegate_rpc::time::timestamp_ms;
 use tidegate_rpc::v1;
@@ -168,6 +171,11 @@ fn offsets_of(asked: &v1::SubmitBatchRequest) -> BTreeMap<String, OffsetRange> {
         .collect()
 }
 
+/// Whether a committed id does not answer the request, because it may apply further files.
+fn takes_rounds(asked: &v1::SubmitBatchRequest) -> bool {
+    asked.new_files || (asked.force && !NameKey::is_derived(&asked.batch_id))
+}
+
 /// What later batches need to pass a job. None passes a snapshot.
 fn passable(asked: &v1::SubmitBatchRequest) -> Result<Option<Passable>> {
     if asked.snapshot.is_some() {
@@ -216,7 +224,7 @@ pub(crate) async fn accept(
     let fingerprint = listed.fingerprint(&table, &asked);
     let named_id = options_of(&asked).named_id();
     let is_committed = match &named_id {
-        Some(id) if !asked.new_files => is_committed(serving, &asked, id, fingerprint).await?,
+        Some(id) if !takes_rounds(&asked) => is_committed(serving, &asked, id, fingerprint).await?,
         _ => false,
     };
     if named_id.is_some() {
@@ -242,8 +250,12 @@ pub(crate) async fn accept(
     if is_compared_here || is_uploading || work.len() > WORK_BYTES_MAX {
         return run_directly(serving, &asked, listed).await;
     }
-    if !asked.new_files
+    if !takes_rounds(&asked)
         && let Some(result) = earlier_result(serving, fingerprint, is_committed).await?
+        && StoredLedger::still_skips(
+            &*embedded.cluster().snapshot(&asked.table).await?,
+            result.version,
+        )?
     {
         return Ok(Submitted::succeeded(&result.into_repeated()));
     }
@@ -303,7 +315,9 @@ async fn settle_id(
     }
     let options = options_of(asked);
     let mut keys = DigestKeys::default();
-    let content = if std::mem::take(&mut asked.force) {
+    let content = if asked.force && options.named_id().is_none() {
+        // An older node would refuse the option together with an id.
+        asked.force = Feature::RERUNS.is_in(serving.embedded.member().protocol());
         Digest::of(&[])
     } else if options.named_id().is_none() && listed.is_small() {
         keys = match serving.embedded.input_keys(&asked.table).await {
@@ -424,7 +438,7 @@ async fn join_other(
     job: Arc<Job>,
 ) -> Result<Submitted> {
     // The other job may lack a file, so this one is the next round.
-    let job = if asked.new_files {
+    let job = if takes_rounds(&asked) {
         status::wait(serving, &job).await?
     } else {
         job

@@ -8,6 +8,7 @@ use tidegate_cluster::grpc_methods;
 use tidegate_cluster::metadata::replicated::{GroupStatus, MemberStatus};
 use tidegate_cluster::metadata::{Absence, NodeId, Role, Scrub, State};
 use tidegate_cluster::placement::Placement;
+use tidegate_engine::embedded::EndedCopies;
 use tidegate_rpc::status::{error_of, is_decided, not_leader, status_of};
 use tidegate_rpc::v1;
 use tidegate_rpc::v1::cluster_service_client::ClusterServiceClient;
@@ -175,7 +176,9 @@ impl ClusterApi {
             upgrade::check_upgrade(
                 &upgrade::releases(&self.serving, UPGRADE_RELEASE_TIMEOUT).await,
             )?;
+            let copies = Box::pin(EndedCopies::end(&self.serving.embedded)).await?;
             member.upgrade().await?;
+            Box::pin(copies.report(&self.serving.embedded)).await?;
             tracing::info!(
                 previous,
                 protocol = PROTOCOL,

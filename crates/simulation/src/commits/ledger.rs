@@ -11,6 +11,7 @@ use object_store::ObjectStore;
 use object_store::path::Path;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use tidegate_apply::FileAdmission;
 use tidegate_apply::work::{SourceFile, SourceInput};
 use tidegate_apply::{BatchRole, ForeignWork, Integration, Manifest, Work};
 use tidegate_change::spec::{ColumnSpec, TableSpec};
@@ -93,6 +94,8 @@ impl Raise {
                 stamp: None,
                 origin: None,
                 written_ms: None,
+                trace: None,
+                admission: FileAdmission::default(),
             }],
             offsets: range.map(|range| (partition, range)).into_iter().collect(),
             dry_run: false,

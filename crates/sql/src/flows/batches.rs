@@ -11,6 +11,7 @@ use futures::FutureExt;
 use serde_json::Value;
 use tidegate_change::source::InputOrder;
 use tidegate_change::{BatchResult, Error, Result, Snapshot, TableSpec, json, types};
+use tidegate_cluster::format::Feature;
 use tidegate_engine::statements::ViewCounts;
 use tidegate_engine::{ApplyOptions, ProducerSequence, SourceArgument};
 use tidegate_query::output::{OutputFormat, row_writer};
@@ -296,13 +297,17 @@ async fn apply(
     let guard = flow
         .once
         .then(|| FeedGuard::install(context, &mut planner, &events.query));
-    let plan = context.deadline.bound(planner.query(&events.query)).await?;
+    let mut plan = context.deadline.bound(planner.query(&events.query)).await?;
     if let Some(guard) = guard.filter(|_| planner.streams.has_feed()) {
         guard.arm(&planner, &plan, events.table_spec(target, &fields)?)?;
     }
     record_inputs(&options.view_counts, planner.lineage(&plan)?.inputs);
-    let mut rows = context.deadline.stream(planner.result(plan).await?);
     let writer = context.writer().await?;
+    if options.snapshot.is_none() && Feature::RERUNS.is_in(writer.member().protocol()) {
+        options.input_order = InputOrder::Numbered;
+        plan = planner.with_order(&plan)?.unwrap_or(plan);
+    }
+    let mut rows = context.deadline.stream(planner.result(plan).await?);
     let scratch = writer.scratch_directory()?;
     // Tables without a key identify rows by their file, so each flow has a name of its own.
     let path = scratch.path().join(format!(

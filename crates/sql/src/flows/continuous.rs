@@ -9,8 +9,10 @@ use futures::FutureExt;
 use serde_json::{Value, json};
 use tidegate_apply::STATISTICS_COLUMNS;
 use tidegate_change::{BatchResult, Code, Digest, Error, Result, TableSpec, Warning, WarningCode};
+use tidegate_cluster::format::Feature;
 use tidegate_engine::lineage::VIEW_PREFIX;
 use tidegate_pipeline::{Host, PipelineSpec, stored_names};
+use tidegate_stream::run::{Report, RunOptions};
 
 use super::direct::store_rules;
 use super::mirrored::warn_of_mirrored_streams;
@@ -79,7 +81,7 @@ pub(super) async fn plan(context: &Context, target: &Target, flow: &Flow) -> Res
     }
 }
 
-/// Processes what is new. On a node, the pipelines then keep running.
+/// Processes what is new. On a node, the pipelines then keep running, unless the statement is `COPY INTO`.
 pub(super) async fn run(
     context: &Context,
     target: &Target,
@@ -93,6 +95,7 @@ pub(super) async fn run(
     let has_strict_files = inputs.iter().any(|input| {
         matches!(&input.source, StreamSource::Files(options) if options.rules != FileRules::Spark)
     });
+    let host = pipeline_host(context).await?;
     let mut pipelines: Vec<(PipelineSpec, String)> = Vec::new();
     for Input { source, transform } in inputs {
         let direct_rules = match (&source, &transform) {
@@ -116,8 +119,12 @@ pub(super) async fn run(
                 events
                     .properties
                     .insert(TableSpec::columns_property(&origin), columns);
-                let source =
+                let mut source =
                     json!({"format": "flat", "path": options.path, "file_format": options.format});
+                // An older node could not read the pipeline.
+                if let Some(allows) = options.allows_overwrites.filter(|_| host.keeps_order()) {
+                    source["allow_overwrites"] = allows.into();
+                }
                 (origin, source)
             }
         };
@@ -132,20 +139,16 @@ pub(super) async fn run(
     events
         .ensure_table(context, target, &events.fields(target, flow)?)
         .await?;
-    let (host, mut results) = (pipeline_host(context).await?, Vec::new());
+    let mut results = Vec::new();
     for (spec, text) in &pipelines {
-        let report = match to_store(context, &host, spec, text)? {
-            Some(text) => {
-                let caught_up = tidegate_pipeline::create_caught_up(&host, &text).boxed();
-                // A cancelled statement stops waiting, and the node keeps running the flow.
-                let waiting = match context.engine.host.node() {
-                    Some(_) => context.deadline.without_time(),
-                    None => Deadline::default(),
-                };
-                waiting.bound(caught_up).await?
-            }
-            None => tidegate_pipeline::run_once(&host, spec).await?,
+        // A cancelled statement stops waiting, and the node keeps running a stored flow.
+        let waiting = match context.engine.host.node() {
+            Some(_) => context.deadline.without_time(),
+            None => Deadline::default(),
         };
+        let report = waiting
+            .bound(catch_up(context, &host, flow, (spec, text)).boxed())
+            .await?;
         report.check().map_err(|error| {
             if has_strict_files {
                 with_rescue_hint(error)
@@ -170,22 +173,51 @@ fn with_rescue_hint(error: Error) -> Error {
     ))
 }
 
-/// The file to store, on a node or if a node has stored an earlier one.
-fn to_store(
+/// Runs a pipeline until it has all input. It is then stored if it runs on a node and is not `COPY INTO`, or if it was stored
+/// before, as is a flow that continues `COPY INTO`.
+async fn catch_up(
     context: &Context,
     host: &Host,
-    spec: &PipelineSpec,
-    text: &str,
-) -> Result<Option<String>> {
-    let directory = match (context.engine.host.node(), &context.session.directory) {
-        (Some(_), None) => return Ok(Some(text.to_owned())),
-        (Some(_), Some(directory)) => directory.clone(),
-        (None, _) if stored_names(host).iter().any(|own| own == spec.name()) => {
-            std::env::current_dir().map_err(|e| Error::io("the working directory", e))?
+    flow: &Flow,
+    (spec, text): (&PipelineSpec, &str),
+) -> Result<Report> {
+    let is_node = context.engine.host.node().is_some();
+    let was_stored = stored_names(host).iter().any(|name| name == spec.name());
+    let directory = match &context.session.directory {
+        directory if is_node => directory.clone(),
+        _ if was_stored => {
+            Some(std::env::current_dir().map_err(|e| Error::io("the working directory", e))?)
         }
-        (None, _) => return Ok(None),
+        _ => None,
     };
-    Ok(Some(spec.relocated(&directory)?.text))
+    let text = match directory {
+        Some(directory) => spec.relocated(&directory)?.text,
+        None => text.to_owned(),
+    };
+
+    let force = flow.copy.is_some_and(|copy| copy.force);
+    if force {
+        Feature::RERUNS.require(host.sink.tables().member().protocol())?;
+    }
+    if !was_stored && (!is_node || flow.copy.is_some()) {
+        let options = RunOptions {
+            once: true,
+            force,
+            ..RunOptions::default()
+        };
+        return tidegate_pipeline::run(host, &PipelineSpec::from_yaml(&text)?, options).await;
+    }
+    if force {
+        return Err(
+            unsupported("force while a flow loads the same files").with_hint(format!(
+                "first run `tidegate pipeline drop {}`",
+                spec.name()
+            )),
+        );
+    }
+    tidegate_pipeline::create_caught_up(host, &text)
+        .boxed()
+        .await
 }
 
 /// Positions are stored under this name. Apart from the first stream of a named flow, it depends on the source, so

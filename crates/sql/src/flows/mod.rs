@@ -151,7 +151,10 @@ async fn run_on_table(
             let mut lines = vec![summary(&table, &results)];
             lines.extend(warning);
             // On a node, the flow may have taken its input in the background.
-            if results.is_empty() && target.stored.is_some() && context.engine.host.node().is_some()
+            if results.is_empty()
+                && target.stored.is_some()
+                && context.engine.host.node().is_some()
+                && flow.copy.is_none()
             {
                 let described = context.engine.host.reader().await?.describe(&table).await?;
                 lines.extend(described.warnings.iter().map(ToString::to_string));

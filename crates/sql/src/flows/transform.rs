@@ -3,9 +3,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
-use datafusion::common::tree_node::{Transformed, TreeNode};
 use datafusion::execution::SessionState;
-use datafusion::logical_expr::{Expr, LogicalPlan, Projection};
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use serde::{Deserialize, Serialize};
@@ -13,7 +11,7 @@ use tidegate_change::Result;
 use tidegate_engine::Reader;
 use tidegate_engine::access::Caller;
 use tidegate_engine::statements::ViewCounts;
-use tidegate_pipeline::{Host, ROW_NUMBER, TransformInput, Transformer};
+use tidegate_pipeline::{Host, TransformInput, Transformer};
 use tidegate_query::{Rows, Scan};
 use tidegate_stream::host::{DirectBatch, Views, record_inputs, record_transform};
 
@@ -23,7 +21,7 @@ use super::feeds::FeedGuard;
 use super::joined_views::{JoinedInput, JoinedViewRefresher};
 use super::lineage::inputs_of;
 use crate::context::{Context, Engine};
-use crate::error::{at, from_datafusion, invalid, unsupported, without_value};
+use crate::error::{at, invalid, without_value};
 use crate::execution::spawn;
 use crate::plan::streams::{Role, Streams};
 use crate::plan::{Destination, Planner};
@@ -326,7 +324,7 @@ async fn evaluate(
         let spec = planner.reader.resolved(table).await?.spec;
         guard.arm(&planner, &plan, spec)?;
     }
-    let identity = planner.streams.check(&plan, &binding.destination)?.identity;
+    let shape = planner.streams.check(&plan, &binding.destination)?;
     let source = range.as_ref().map(|range| &range.source);
     let inputs = inputs_of(&planner, &plan, source)?;
     if is_named && !is_numbered {
@@ -338,11 +336,12 @@ async fn evaluate(
         let history = range.filter(|_| matches!(binding.destination, Destination::FirstChanges));
         plan = planner.for_batch(plan, history.as_ref()).boxed().await?;
     }
-    if let (Some(columns), Destination::Table(table)) = (identity, &binding.destination) {
-        plan = planner.new_rows(plan, &columns, table).boxed().await?;
+    // A pair of two streams has no place in the order of either.
+    if !shape.joins_streams() {
+        plan = planner.with_order(&plan)?.unwrap_or(plan);
     }
-    if is_numbered {
-        plan = keep_row_number(plan)?;
+    if let (Some(columns), Destination::Table(table)) = (shape.identity, &binding.destination) {
+        plan = planner.new_rows(plan, &columns, table).boxed().await?;
     }
     Ok(context.deadline.stream(planner.result(plan).await?))
 }
@@ -367,34 +366,4 @@ async fn keep_if_small(mut rows: Rows, streams: &mut Streams) -> Result<Streamed
         &schema,
         vec![Arc::new(open)],
     ))
-}
-
-/// Makes every projection above the batch pass on its row number.
-fn keep_row_number(plan: LogicalPlan) -> Result<LogicalPlan> {
-    let number = |plan: &LogicalPlan| {
-        let mut columns = plan.schema().columns().into_iter();
-        columns.find(|own| own.name == ROW_NUMBER)
-    };
-    let rewritten = plan.transform_up(|plan| match plan {
-        LogicalPlan::Projection(own)
-            if !own.schema.has_column_with_unqualified_name(ROW_NUMBER) =>
-        {
-            let columns = own
-                .expr
-                .into_iter()
-                .chain(number(&own.input).map(Expr::Column));
-            let projection = Projection::try_new(columns.collect(), own.input)?;
-            Ok(Transformed::yes(LogicalPlan::Projection(projection)))
-        }
-        LogicalPlan::Projection(_) | LogicalPlan::TableScan(_) => Ok(Transformed::no(plan)),
-        _ => plan.recompute_schema().map(Transformed::yes),
-    });
-    let plan = rewritten.map_err(from_datafusion)?.data;
-    match number(&plan) {
-        Some(_) => Ok(plan),
-        None => Err(unsupported(
-            "a transform of a database table that reads its batch through a view or a union",
-        )
-        .with_hint("write one SELECT, with WITH for its steps")),
-    }
 }

@@ -22,11 +22,12 @@ use super::incremental::scans;
 use super::relations::Provider;
 use super::results::optimized;
 use super::streams::new_rows::with_inputs;
+use super::streams::order::split_order;
 use super::streams::versions::conformed;
 use crate::error::{from_arrow, from_datafusion, invalid};
 use crate::functions::convert;
 use crate::repetition;
-use crate::sources::{StreamedRows, scan_of};
+use crate::sources::{StreamedRows, scan_of, with_order};
 use crate::syntax::Fragment;
 
 #[derive(Clone)]
@@ -98,20 +99,36 @@ impl Planner<'_> {
         conformed(self.open_tested(view)?, scan)
     }
 
+    /// The rows of the view that a scan reads, given its query with the source's order. None if it has no expectations.
+    pub(super) fn tested_with_order(
+        &self,
+        scan: &TableScan,
+        query: &LogicalPlan,
+    ) -> Result<Option<StreamedRows>> {
+        let Some((_, view)) = self
+            .streams
+            .tested
+            .iter()
+            .find(|(rows, _)| scans(scan, rows))
+        else {
+            return Ok(None);
+        };
+        let mut values = view.plan.expressions();
+        values.insert(view.schema.fields().len(), split_order(query).1);
+        let plan = LogicalPlanBuilder::from(query.clone()).project(values);
+        let view = TestedView {
+            plan: plan
+                .and_then(LogicalPlanBuilder::build)
+                .map_err(from_datafusion)?,
+            schema: with_order(&view.schema),
+            ..TestedView::clone(view)
+        };
+        Ok(Arc::new(view).relation().with_numbers())
+    }
+
     fn open_tested(&mut self, view: TestedView) -> Result<LogicalPlan> {
         let view = Arc::new(view);
-        let tested = Arc::clone(&view);
-        let open = move || {
-            stream::once(Arc::clone(&tested).rows())
-                .try_flatten()
-                .boxed()
-        };
-        let rows = StreamedRows::new(
-            format!("view {}", view.name),
-            &view.schema,
-            vec![Arc::new(open)],
-        );
-        let rows: Provider = Arc::new(rows);
+        let rows: Provider = Arc::new(Arc::clone(&view).relation());
         self.streams.tested.push((Arc::clone(&rows), view));
         let scan = scan_of("__tidegate_tested".into(), rows)?;
         scan.build().map_err(from_datafusion)
@@ -119,6 +136,12 @@ impl Planner<'_> {
 }
 
 impl TestedView {
+    fn relation(self: Arc<Self>) -> StreamedRows {
+        let (description, schema) = (format!("view {}", self.name), Arc::clone(&self.schema));
+        let open = move || stream::once(Arc::clone(&self).rows()).try_flatten().boxed();
+        StreamedRows::new(description, &schema, vec![Arc::new(open)])
+    }
+
     fn rows(
         self: Arc<Self>,
     ) -> BoxFuture<'static, Result<BoxStream<'static, Result<RecordBatch>>>> {

@@ -19,6 +19,7 @@ use tidegate_query::Rows;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
+use super::kept_variables::KeptVariables;
 use super::{Step, stored_result};
 use crate::context::Context;
 use crate::delegation::to_json;
@@ -36,8 +37,8 @@ const RETRY_ID_BYTES_MAX: usize = 450;
 pub(super) enum JobStart {
     /// The statement must run. It has no job if it runs in a local directory or for another node.
     Run(Option<StatementJob>),
-    /// An earlier run has succeeded.
-    Answered(Outcome),
+    /// An earlier run has succeeded, with these variables.
+    Answered(Outcome, KeptVariables),
 }
 
 /// The job of a running statement. If it is dropped, the job ends as cancelled.
@@ -124,8 +125,10 @@ pub(super) async fn start(
                 ..recorder.spawn(Some(job))
             })));
         }
-        if let Some(outcome) = context.deadline.bound(recorder.join(&job).boxed()).await? {
-            return Ok(JobStart::Answered(outcome));
+        if let Some((outcome, variables)) =
+            context.deadline.bound(recorder.join(&job).boxed()).await?
+        {
+            return Ok(JobStart::Answered(outcome, variables));
         }
     }
 }
@@ -158,7 +161,7 @@ impl JobRecorder {
     }
 
     /// Waits for another run with the same id, and returns its result. None means that the statement must run again.
-    async fn join(&self, other: &Job) -> Result<Option<Outcome>> {
+    async fn join(&self, other: &Job) -> Result<Option<(Outcome, KeptVariables)>> {
         let id = &self.request.id;
         if other.request.fingerprint != self.request.fingerprint {
             let message = format!("retry id {id} belongs to another statement or caller");
@@ -259,7 +262,11 @@ impl JobRecorder {
 
 impl StatementJob {
     /// Records how a statement has ended. The job of a query ends with its last row.
-    pub(super) async fn conclude(self, mut result: Result<Outcome>) -> Result<Outcome> {
+    pub(super) async fn conclude(
+        self,
+        mut result: Result<Outcome>,
+        variables: KeptVariables,
+    ) -> Result<Outcome> {
         let outcome = match &mut result {
             Ok(outcome) if outcome.message.is_none() => {
                 return result.map(|outcome| Outcome {
@@ -268,7 +275,7 @@ impl StatementJob {
                 });
             }
             Ok(outcome) if self.stores_result => {
-                JobOutcome::Succeeded(stored_result::encode(outcome).await?)
+                JobOutcome::Succeeded(stored_result::encode(outcome, variables).await?)
             }
             Ok(_) => JobOutcome::Succeeded(String::new()),
             Err(error) => failure(error),

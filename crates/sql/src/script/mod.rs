@@ -8,6 +8,7 @@
 mod alternatives;
 pub(crate) mod check;
 mod jobs;
+mod kept_variables;
 mod order;
 mod placement;
 pub(crate) mod run;

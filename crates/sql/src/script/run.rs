@@ -17,6 +17,7 @@ use tokio::sync::OnceCell;
 
 use super::check::{CheckReport, check};
 use super::jobs::{self, JobStart};
+use super::kept_variables::KeptVariables;
 use super::placement::{StatementPlace, place};
 use super::{Script, ScriptFile, ScriptPart, Step};
 use crate::context::{Context, Engine};
@@ -298,7 +299,11 @@ impl Context {
         };
         let job = match jobs::start(self, &step, job_id.as_deref()).boxed().await? {
             JobStart::Run(job) => job,
-            JobStart::Answered(outcome) => {
+            JobStart::Answered(outcome, variables) => {
+                variables
+                    .restore(self, step.part.sql.trim())
+                    .boxed()
+                    .await?;
                 self.note_refresh(&step.located.statement).await?;
                 return Ok(outcome);
             }
@@ -306,7 +311,17 @@ impl Context {
         self.job_work = job.as_ref().map(|job| job.work.clone());
 
         // A table remembers its batches for longer than the cluster remembers a job, and records them with their commit.
-        let own_key = job_id.map(|id| (id, Digest::of(step.part.sql.trim().as_bytes())));
+        let sql = step.part.sql.trim();
+        let variables = match job_id {
+            Some(_) => KeptVariables::of(self, sql).boxed().await?,
+            None => KeptVariables::default(),
+        };
+        let own_key = job_id.map(|id| {
+            (
+                id,
+                variables.used.unwrap_or_else(|| Digest::of(sql.as_bytes())),
+            )
+        });
         let bound = if step.part.writes {
             Deadline::default()
         } else {
@@ -331,7 +346,7 @@ impl Context {
             Err(error) => Err(error),
         };
         match job {
-            Some(job) => job.conclude(outcome).await,
+            Some(job) => job.conclude(outcome, variables).await,
             None => outcome,
         }
     }

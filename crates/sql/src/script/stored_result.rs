@@ -7,6 +7,7 @@ use serde_json::Value;
 use tidegate_change::{Result, json, types};
 use tidegate_query::Rows;
 
+use super::kept_variables::KeptVariables;
 use crate::delegation::{from_json, to_json};
 use crate::outcome::{Outcome, rows_of};
 
@@ -19,15 +20,18 @@ struct StoredResult {
     /// The name and the type of each column.
     columns: Vec<(String, String)>,
     rows: Vec<Value>,
+    #[serde(flatten)]
+    variables: KeptVariables,
 }
 
 /// Returns the text to store, which is empty if the result is too long. The outcome keeps its rows.
-pub(super) async fn encode(outcome: &mut Outcome) -> Result<String> {
+pub(super) async fn encode(outcome: &mut Outcome, variables: KeptVariables) -> Result<String> {
     let schema = Arc::clone(outcome.rows.schema());
     let mut stored = StoredResult {
         message: outcome.message.clone(),
         columns: Vec::new(),
         rows: Vec::new(),
+        variables,
     };
     for field in schema.fields() {
         let type_name = types::type_name(field.data_type())?;
@@ -47,7 +51,10 @@ pub(super) async fn encode(outcome: &mut Outcome) -> Result<String> {
     }
     outcome.rows = Rows::new(schema, futures::stream::iter(batches));
 
-    let text = to_json(&stored)?;
+    let mut text = to_json(&stored)?;
+    if text.len() > BYTES_MAX && stored.variables.sealed.take().is_some() {
+        text = to_json(&stored)?;
+    }
     Ok(if text.len() <= BYTES_MAX {
         text
     } else {
@@ -55,7 +62,7 @@ pub(super) async fn encode(outcome: &mut Outcome) -> Result<String> {
     })
 }
 
-pub(super) fn decode(text: &str, job_id: &str) -> Result<Outcome> {
+pub(super) fn decode(text: &str, job_id: &str) -> Result<(Outcome, KeptVariables)> {
     let stored: StoredResult = from_json(text)?;
     let mut columns = Vec::new();
     for (name, type_name) in &stored.columns {
@@ -64,5 +71,6 @@ pub(super) fn decode(text: &str, job_id: &str) -> Result<Outcome> {
 
     let rows = rows_of(&columns, &stored.rows)?;
     let note = format!("already done, by job {job_id}");
-    Ok(Outcome::summary(rows, stored.message.unwrap_or_default()).with_notes(vec![note]))
+    let outcome = Outcome::summary(rows, stored.message.unwrap_or_default());
+    Ok((outcome.with_notes(vec![note]), stored.variables))
 }

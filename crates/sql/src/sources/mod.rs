@@ -9,7 +9,7 @@ mod tally;
 
 use std::sync::Arc;
 
-use arrow::datatypes::{Field, Schema, SchemaRef};
+use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use datafusion::catalog::TableProvider;
 use datafusion::common::TableReference;
 use datafusion::datasource::provider_as_source;
@@ -31,6 +31,18 @@ fn lowercase(schema: &Schema) -> SchemaRef {
         )
     });
     Arc::new(Schema::new(fields.collect::<Vec<_>>()))
+}
+
+/// The columns, followed by the source's order.
+pub(crate) fn with_order(columns: &Schema) -> SchemaRef {
+    let order = Arc::new(Field::new(
+        tidegate_change::hidden::ORDER,
+        DataType::Int64,
+        true,
+    ));
+    Arc::new(Schema::new(Vec::from_iter(
+        columns.fields().iter().cloned().chain([order]),
+    )))
 }
 
 pub(crate) fn scan_of(

@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use arrow::array::{AsArray, RecordBatch};
-use arrow::datatypes::SchemaRef;
+use arrow::datatypes::{Schema, SchemaRef};
 use datafusion::catalog::{Session, TableProvider};
 use datafusion::common::Result as PlanResult;
 use datafusion::datasource::source_as_provider;
@@ -12,14 +12,15 @@ use datafusion::logical_expr::{Expr, TableScan, TableType};
 use datafusion::physical_plan::ExecutionPlan;
 use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt, stream};
+use tidegate_change::hidden::ORDER;
 use tidegate_change::{Code, Error, Result};
 use tidegate_delta::TableSnapshot;
 use tidegate_delta::cdc::{CHANGE_TYPE, change_type};
 use tidegate_delta::feed::{COMMIT_TIMESTAMP, COMMIT_VERSION};
 use tidegate_query::Rows;
 
-use super::lowercase;
 use super::partitions::{Part, Partitions};
+use super::{lowercase, with_order};
 use crate::error::from_arrow;
 
 /// The last columns of a change feed.
@@ -33,18 +34,36 @@ pub(crate) struct StreamedRows {
     /// The columns in their original spelling.
     pub(crate) columns: SchemaRef,
     parts: Vec<Part>,
+    /// Whether each batch ends with a further column, which has the source's order and which no query sees.
+    is_numbered: bool,
     /// The name and the latest version of the table whose changes these are.
     pub(crate) table: Option<(String, Arc<TableSnapshot>)>,
 }
 
 impl StreamedRows {
+    /// If the last column is [`ORDER`], it is hidden.
     pub(crate) fn new(description: String, columns: &SchemaRef, parts: Vec<Part>) -> Self {
+        let mut fields = columns.fields().to_vec();
+        let is_numbered = fields.pop_if(|field| field.name() == ORDER).is_some();
         Self {
             description,
-            columns: Arc::clone(columns),
+            columns: Arc::new(Schema::new_with_metadata(
+                fields,
+                columns.metadata().clone(),
+            )),
             parts,
+            is_numbered,
             table: None,
         }
+    }
+
+    /// The same relation with [`ORDER`] as its last column, if it has that.
+    pub(crate) fn with_numbers(&self) -> Option<Self> {
+        self.is_numbered.then(|| Self {
+            columns: with_order(&self.columns),
+            is_numbered: false,
+            ..self.clone()
+        })
     }
 
     pub(crate) fn table_of(scan: &TableScan) -> Option<(String, Arc<TableSnapshot>)> {
@@ -108,10 +127,11 @@ impl StreamedRows {
 
 /// The rows of a feed that may only hold inserts, without the feed's columns.
 pub(crate) fn inserts_only(table: &str, feed: &StreamedRows) -> Result<StreamedRows> {
-    let kept: Vec<usize> = (0..feed.columns.fields().len())
+    let mut kept: Vec<usize> = (0..feed.columns.fields().len())
         .filter(|n| !FEED_COLUMNS.contains(&feed.columns.field(*n).name().as_str()))
         .collect();
     let columns = Arc::new(feed.columns.project(&kept).map_err(from_arrow)?);
+    kept.extend(feed.is_numbered.then(|| feed.columns.fields().len()));
     let table = table.to_owned();
     let parts = feed.mapped(Arc::new(move |batch| {
         let types = batch

@@ -183,6 +183,16 @@ impl TableRows {
         })
     }
 
+    /// The same rows with their stored order as the last column, if the table has that.
+    pub(crate) fn with_numbers(mut self) -> Option<Self> {
+        self.columns = super::with_order(&self.columns);
+        self.scan
+            .snapshot
+            .domains
+            .contains_key(tidegate_delta::Domain::RowOrder)
+            .then_some(self)
+    }
+
     /// The stored columns, hidden ones included, and then [`ROW_ID`].
     pub(crate) fn target(name: String, scan: Scan, stored: &Schema, subset: Subset) -> Self {
         let mut fields = stored.fields().to_vec();

@@ -4,8 +4,8 @@ use tidegate_change::{Digest, Result};
 
 use super::cursor::Cursor;
 use super::statement::{
-    Action, Dml, DmlKind, InsertColumns, Merge, MergeClause, Name, PartitionClause, Statement,
-    Values, When,
+    Action, CopyOptions, Dml, DmlKind, InsertColumns, Merge, MergeClause, Name, PartitionClause,
+    Statement, Values, When,
 };
 use super::{Fragment, quote_name, quote_text};
 use crate::error::{at, invalid};
@@ -226,8 +226,13 @@ impl Cursor {
         if self.take("FORMAT_OPTIONS") {
             options.extend(self.list(option)?);
         }
+        let mut copy = CopyOptions::default();
         if self.take("COPY_OPTIONS") {
-            let (start, own) = (self.location(), self.list(option)?);
+            let (start, mut own) = (self.location(), self.list(option)?);
+            let is_force = |(name, value): &mut (String, String)| {
+                name.eq_ignore_ascii_case("force") && value.eq_ignore_ascii_case("true")
+            };
+            copy.force = own.extract_if(.., is_force).count() > 0;
             if let Some((name, _)) = own
                 .iter()
                 .find(|(name, value)| !name.eq_ignore_ascii_case("mergeSchema") && value != "false")
@@ -270,7 +275,11 @@ impl Cursor {
             quote_text(&path),
             options.join(", ")
         );
-        Self::new(Fragment::of(&flow)?.0).statement()
+        let mut statement = Self::new(Fragment::of(&flow)?.0).statement()?;
+        if let Statement::CreateFlow(flow) = &mut statement {
+            flow.copy = Some(copy);
+        }
+        Ok(statement)
     }
 
     pub(super) fn update(&mut self) -> Result<Statement> {

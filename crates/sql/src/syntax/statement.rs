@@ -394,10 +394,18 @@ pub(crate) struct Flow {
     pub(crate) name: Option<String>,
     pub(crate) target: Name,
     pub(crate) once: bool,
+    /// Set if it stands for `COPY INTO`, and therefore runs only within its statement.
+    pub(crate) copy: Option<CopyOptions>,
     /// The source, as a query.
     pub(crate) query: Fragment,
     pub(crate) kind: FlowKind,
     pub(crate) clauses: CdcClauses,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct CopyOptions {
+    /// Whether files are loaded although they were loaded before.
+    pub(crate) force: bool,
 }
 
 #[derive(Clone, Debug)]

@@ -13,6 +13,7 @@ use futures::future::BoxFuture;
 use tempfile::TempDir;
 use tidegate_apply::SourceFile;
 use tidegate_change::{Code, Error, Result};
+use tidegate_cluster::format::Feature;
 pub use tidegate_engine::lineage::FLOW_PREFIX;
 use tidegate_engine::memory::{ReadBuffer, StagingTurn};
 use tidegate_engine::statements::ViewCounts;
@@ -72,8 +73,8 @@ pub enum TransformInput {
     Numbered(Rows),
 }
 
-/// The column that tells which input row a row of a transform's result comes from.
-pub const ROW_NUMBER: &str = "__tidegate_row";
+/// The last column of a transform's input and result, which the query does not see. It tells which input row a row comes from.
+pub const ROW_NUMBER: &str = tidegate_change::hidden::ORDER;
 
 /// Where pipelines run.
 #[derive(Clone, Debug)]
@@ -162,15 +163,21 @@ impl Host {
                 "transform: no SQL engine is configured",
             ));
         };
-        transformer
-            .transform(
-                self,
-                sql,
-                input,
-                target.map(str::to_owned),
-                view_counts.clone(),
-            )
-            .await
+        let needs_numbers = self.keeps_order() || matches!(input, TransformInput::Numbered(_));
+        let (target, counts) = (target.map(str::to_owned), view_counts.clone());
+        let rows = transformer
+            .transform(self, sql, input, target, counts)
+            .await?;
+        if needs_numbers {
+            Ok(rows)
+        } else {
+            without_numbers(rows)
+        }
+    }
+
+    /// Whether every node knows ledgers of files and [`ROW_NUMBER`], which protocol 13 added.
+    pub fn keeps_order(&self) -> bool {
+        Feature::RERUNS.is_in(self.sink.tables().member().protocol())
     }
 
     pub fn now_ms(&self) -> i64 {
@@ -204,6 +211,21 @@ impl Host {
         std::fs::create_dir_all(&parent)
             .and_then(|()| TempDir::with_prefix_in("pipeline-", &parent))
             .map_err(|e| Error::io(parent.display(), e))
+    }
+}
+
+/// The rows without [`ROW_NUMBER`].
+pub fn without_numbers(rows: Rows) -> Result<Rows> {
+    let names = rows
+        .schema()
+        .fields()
+        .iter()
+        .map(|field| field.name().clone());
+    let kept = Vec::from_iter(names.filter(|name| name != ROW_NUMBER));
+    if kept.len() == rows.schema().fields().len() {
+        Ok(rows)
+    } else {
+        rows.select(&kept)
     }
 }
 

@@ -38,6 +38,8 @@ pub type Observer = Arc<dyn Fn(Event<'_>) + Send + Sync>;
 pub struct RunOptions {
     /// Stop after the input that exists at the start.
     pub once: bool,
+    /// Whether a single run applies all its files, including those that it has applied before.
+    pub force: bool,
     /// Whether a single run of a mirror neither verifies nor repairs, because its caller compares the tables.
     pub skips_verification: bool,
     /// Stops the run after the current batch.

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use tempfile::TempDir;
-use tidegate_apply::SourceFile;
+use tidegate_apply::{FileAdmission, SourceFile};
 use tidegate_change::source::InputOrder;
 use tidegate_change::{BatchId, Code, Counters, Digest, Error, Result, Snapshot};
 use tidegate_cluster::coordinator::Replacement;
@@ -32,6 +32,8 @@ pub struct Delivery {
     pub keys: Vec<String>,
     /// Holds the files if they are staged rows, to which any transform was already applied.
     pub staged: Option<TempDir>,
+    /// Whether the files are staged rows with numbers, which order them.
+    pub is_numbered: bool,
     /// Whether all records are null, so that a transform would find no columns.
     pub is_all_null: bool,
     /// Set if the files are a full export.
@@ -55,22 +57,28 @@ fn locate(error: Error, delivery: Option<&Delivery>) -> Error {
     error.with_hint(format!("{advice}to find the row, run: {query};"))
 }
 
-/// Groups the input of a transform, whose rows no longer show which file they came from, so that no group has files
-/// from both sides of an erasure. There is always one group, and files without a time join the first.
+/// Numbers and groups the input of a transform, whose rows no longer show which file they came from. No group has files from
+/// both sides of an erasure, or both new and repeated records. There is always one group, and files without a time join the
+/// first.
 fn split_at_erasures(files: Vec<SourceFile>, erasures: &BTreeSet<i64>) -> Vec<Vec<SourceFile>> {
-    let earliest = files.iter().filter_map(|file| file.written_ms).min();
-    let Some(earliest) = earliest else {
-        return vec![files];
-    };
-    let mut groups = BTreeMap::<i64, Vec<SourceFile>>::new();
-    for file in files {
+    let earliest = files
+        .iter()
+        .filter_map(|file| file.written_ms)
+        .min()
+        .unwrap_or(i64::MAX);
+    let mut groups = BTreeMap::<_, Vec<SourceFile>>::new();
+    for (number, mut file) in (0..).zip(files) {
+        file.admission.number = number;
         let next_erasure = erasures.range(file.written_ms.unwrap_or(earliest)..).next();
-        groups
-            .entry(next_erasure.copied().unwrap_or(i64::MAX))
-            .or_default()
-            .push(file);
+        let is_repeat = file.admission.is_repeat && !erasures.is_empty();
+        let group = (next_erasure.copied().unwrap_or(i64::MAX), is_repeat);
+        groups.entry(group).or_default().push(file);
     }
-    groups.into_values().collect()
+    if groups.is_empty() {
+        vec![Vec::new()]
+    } else {
+        groups.into_values().collect()
+    }
 }
 
 impl Session {
@@ -205,6 +213,10 @@ impl Session {
         let mut staged = Vec::new();
         for (number, files) in split_at_erasures(local, &erasures).into_iter().enumerate() {
             let written_ms = files.iter().filter_map(|file| file.written_ms).min();
+            let admission = FileAdmission {
+                is_repeat: files.iter().any(|file| file.admission.is_repeat),
+                ..FileAdmission::default()
+            };
             let input = TransformInput::Files(files);
             let rows = self
                 .host
@@ -218,7 +230,11 @@ impl Session {
             let directory = scratch.path().join(number.to_string());
             std::fs::create_dir(&directory).map_err(|e| Error::io(directory.display(), e))?;
             let (file, _) = staging::stage(rows, &name, &directory).await?;
-            staged.push(SourceFile { written_ms, ..file });
+            staged.push(SourceFile {
+                written_ms,
+                admission,
+                ..file
+            });
         }
         Ok(staged)
     }
@@ -287,16 +303,13 @@ impl Session {
             sequence: Some(sequence),
             logical_time_ms: None,
         };
-        // A query may return its rows in any order. A flow counts as one even if it reads its files directly.
-        let is_of_topic = sources
-            .iter()
-            .any(|own| own.format == Some(tidegate_decode::FileFormat::Records));
-        let is_query = (self.transform_of(table).is_some() && !self.spec.reads_database())
-            || (pipeline.starts_with(FLOW_PREFIX) && !is_of_topic);
+        // A query may return its rows in any order, so they have numbers.
+        let is_query = self.transform_of(table).is_some() && !self.spec.reads_database();
         Ok(TableBatch {
-            input_order: match is_query {
-                true => InputOrder::Unordered,
-                false => InputOrder::Ordered,
+            input_order: if is_query || delivery.is_numbered {
+                InputOrder::Numbered
+            } else {
+                InputOrder::Ordered
             },
             table: table.to_owned(),
             table_id: table_id.clone(),

@@ -91,6 +91,8 @@ pub struct ReadSettings {
     pub file_format: Option<FileFormat>,
     /// How long a file or object must be unchanged before it is read.
     pub settle: Duration,
+    /// Whether a file that has changed is always applied, or never. By default, that depends on the change.
+    pub allow_overwrites: Option<bool>,
     /// The first version of a Delta source to read, instead of its snapshot.
     pub starting_version: Option<u64>,
     /// Whether versions of a Delta source that update or delete rows are left out.

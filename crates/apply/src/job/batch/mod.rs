@@ -107,7 +107,8 @@ async fn run(
             ..Manifest::default()
         });
     }
-    let (shape, input_order) = (passing::shape(&settled), settled.ties.order);
+    let numbered_by = settled.numbering.map(|numbering| numbering.order);
+    let (shape, input_order) = (passing::shape(&settled), settled.ties.order.or(numbered_by));
     if let Some(manifest) = Manifest::of_reshape(work, &settled)? {
         return Ok(manifest);
     }

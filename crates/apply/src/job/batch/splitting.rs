@@ -45,7 +45,7 @@ impl Splits {
     ) -> Result<Vec<Vec<TaskSource>>> {
         let large: Vec<&TaskSource> = sources
             .iter()
-            .filter(|own| own.bytes > 2 * task_bytes)
+            .filter(|source| source.bytes > 2 * task_bytes && source.admission.applied_bytes == 0)
             .collect();
         let mut texts = Vec::new();
         for (source, outline) in large

@@ -298,6 +298,8 @@ impl Runner {
             stamp,
             origin: source.path.clone(),
             written_ms: None,
+            trace: None,
+            admission: source.admission,
         }))
     }
 
@@ -346,6 +348,8 @@ impl Runner {
             // A copy has no partition directories of its own.
             origin: Some(source.path.clone().unwrap_or_default()),
             written_ms: None,
+            trace: None,
+            admission: source.admission,
         };
         Ok(Staged {
             source: source.clone(),

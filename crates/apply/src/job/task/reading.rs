@@ -12,7 +12,7 @@ use crate::job::pool::Peer;
 use crate::read::Partitioning;
 use crate::read::spec::ReadSpec;
 use crate::remote_object::ObjectVersion;
-use crate::work::{FileStamp, SourceFile, SourceInput};
+use crate::work::{FileAdmission, FileStamp, SourceFile, SourceInput};
 
 /// A source, or a part of one.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -27,6 +27,8 @@ pub struct TaskSource {
     pub path: Option<PathBuf>,
     pub access: Access,
     pub part: Option<FilePart>,
+    #[serde(default, skip_serializing_if = "FileAdmission::is_default")]
+    pub admission: FileAdmission,
 }
 
 /// How a task gets the bytes of a source.
@@ -62,6 +64,7 @@ impl TaskSource {
             path,
             access,
             part: None,
+            admission: source.admission,
         }
     }
 

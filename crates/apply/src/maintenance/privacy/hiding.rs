@@ -170,6 +170,12 @@ impl HidePlan {
                 .forget_values(keys.any(|key| hidden.get(key).is_some()));
             domains.push(DomainMetadata::of(progress::PROGRESS, &numbers)?);
         }
+        // Whoever reads the lake must not be able to confirm a guess of a hidden value with the ledger of files.
+        let key = snapshot
+            .domains
+            .contains_key(Domain::LedgerKey)
+            .then_some(Domain::LedgerKey);
+        domains.extend(key.map(DomainMetadata::unset));
         let mut identity = self.stored.identity.unwrap_or(RecordIdentity::NotHidden);
         if self.replaces_row_ids() {
             identity = RecordIdentity::Stored;

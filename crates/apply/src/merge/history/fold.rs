@@ -6,6 +6,7 @@ use std::sync::Arc;
 use arrow::array::ArrayRef;
 use tidegate_change::history::slot_hash;
 use tidegate_change::sequence::SequenceBytes;
+use tidegate_change::source::OldImages;
 use tidegate_change::{CanonicalKeys, Result};
 use tidegate_index::IndexHash;
 use tidegate_index::KeyRank;
@@ -56,6 +57,7 @@ pub(super) struct Fold<'a> {
     /// Events that are late beyond retention.
     pub(super) rejected: Vec<u32>,
     pub(super) tie_example: Option<u32>,
+    pub(super) old_images: OldImages,
 }
 
 impl<'a> Fold<'a> {
@@ -99,6 +101,7 @@ impl<'a> Fold<'a> {
             feed: KeptBatches::new(&SpillDirectory::new(limits, table.attempt), bytes_max),
             rejected: Vec::new(),
             tie_example: None,
+            old_images: OldImages::default(),
         })
     }
 
@@ -237,6 +240,7 @@ impl<'a> Fold<'a> {
         }
         output.counters.add(&writes.counters);
         self.tie_example = self.tie_example.or(writes.tie_example);
+        self.old_images.add(writes.old_images);
         self.feed.push(writes.feed)
     }
 

@@ -11,7 +11,7 @@ pub(crate) mod truncation;
 use std::collections::VecDeque;
 
 use arrow::array::ArrayRef;
-use tidegate_change::source::InvalidEvent;
+use tidegate_change::source::{InvalidEvent, OldImages};
 use tidegate_change::{Code, Error, Result, Warning, WarningCode};
 use tidegate_merge::history::{Changes, HistoryRules, Reach};
 
@@ -142,6 +142,7 @@ fn empty_result() -> SliceOutput {
         rejects: Vec::new(),
         max_sequence: None,
         tie_example: None,
+        old_images: OldImages::default(),
     }
 }
 
@@ -166,5 +167,6 @@ async fn report(
     result.max_sequence = result.max_sequence.take().max(greatest);
     let tie = slice::tie_example(table, places, grouped, fold.tie_example.take());
     result.tie_example = result.tie_example.take().or(tie);
+    result.old_images.add(std::mem::take(&mut fold.old_images));
     Ok(())
 }

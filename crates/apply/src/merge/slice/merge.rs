@@ -114,10 +114,11 @@ fn cut(grouped: &Grouped, places: &Places, ranges: &[Range<usize>]) -> Result<Ve
 }
 
 fn merge(
-    SliceMeans { table, rules, .. }: &SliceMeans,
+    means: &SliceMeans,
     (grouped, places): (&Grouped, &Places),
     found: Found,
 ) -> Result<MergedSlice> {
+    let SliceMeans { table, rules, .. } = means;
     let stored = Stored {
         refs: &found.refs,
         rows: &found.rows,
@@ -127,6 +128,7 @@ fn merge(
     let mut merged = resolve(rules, grouped, &stored)?;
     check_omitted_columns(table, (grouped, Some(places)), &stored, &merged)?;
     merged.counters.late += found.late;
+    means.number_rows(&mut merged, grouped, &|event| places.arrival(event))?;
     Ok(MergedSlice {
         rejects: rejects_of(table, places, grouped, &merged.rejects)?,
         max_sequence: accepted_max(table, rules, grouped, &merged.rejects)?,

@@ -38,9 +38,9 @@ use std::sync::Arc;
 
 use tidegate_change::Result;
 use tidegate_change::sequence::SequenceBytes;
-use tidegate_change::source::InvalidEvent;
+use tidegate_change::source::{InvalidEvent, OldImages};
 use tidegate_merge::history::HistoryRules;
-use tidegate_merge::{MergeRules, Merged, Revisions};
+use tidegate_merge::{ArrivalOf, Grouped, MergeRules, Merged, Revisions};
 
 pub(crate) use self::merge::{merge_slice, merge_whole};
 pub(crate) use self::output::{write, write_together};
@@ -51,6 +51,7 @@ use crate::merge::plan::Numbers;
 use crate::merge::writing::open_files::OpenFiles;
 use crate::merge::writing::slice_output::Output;
 use crate::read::matches::Matches;
+use crate::read::row_order::RowNumbering;
 use crate::resources::limits::Limits;
 use crate::table::TableView;
 
@@ -69,6 +70,8 @@ pub(crate) struct SliceMeans {
     pub snapshot: Option<SequenceBytes>,
     /// Whether that snapshot replaces an earlier one of its version (R-P9).
     pub is_correction: bool,
+    /// How the rows of an append table get their order.
+    pub numbering: Option<RowNumbering>,
     /// The stored rows that matched rows of a snapshot, which were therefore dropped while the snapshot was read.
     pub matches: Arc<Matches>,
     /// The limits of memory and temporary space.
@@ -92,6 +95,7 @@ impl SliceMeans {
             history,
             snapshot: numbers.snapshot.clone(),
             is_correction: numbers.is_correction,
+            numbering: numbers.numbering,
             limits: limits.clone(),
         })
     }
@@ -105,6 +109,27 @@ impl SliceMeans {
         let rules = numbers.own_rules(table)?;
         self.rules = Arc::new(rules.with_revisions(revisions));
         self.history = history_rules(table, numbers, &self.rules)?;
+        Ok(())
+    }
+
+    /// Gives the rows of an append table their order. Of the equal events of a row, the first counts.
+    ///
+    /// # Errors
+    /// `INTERNAL` if the rows do not match their groups.
+    pub(crate) fn number_rows(
+        &self,
+        merged: &mut Merged,
+        grouped: &Grouped,
+        arrival: ArrivalOf<'_>,
+    ) -> Result<()> {
+        if let Some(numbering) = self.numbering {
+            let first = |group: &u32| grouped.event_rows(*group as usize).map(arrival).min();
+            let events = merged
+                .row_groups
+                .iter()
+                .map(|group| first(group).unwrap_or_default());
+            merged.rows = numbering.numbered(&merged.rows, events)?;
+        }
         Ok(())
     }
 
@@ -136,6 +161,8 @@ pub(crate) struct SliceOutput {
     pub max_sequence: Option<SequenceBytes>,
     /// The position of an event whose key has a tie.
     pub tie_example: Option<String>,
+    /// What the tied deletes have shown (R-T8).
+    pub old_images: OldImages,
 }
 
 /// A slice that has been merged, but not written yet.

@@ -6,6 +6,7 @@ use arrow::array::{RecordBatch, UInt32Array};
 use arrow::compute::{concat_batches, take_arrays};
 use tidegate_change::mutants::{Mutant, is_on};
 use tidegate_change::sequence::SequenceBytes;
+use tidegate_change::source::OldImages;
 use tidegate_change::{Error, Result};
 use tidegate_delta::names;
 use tidegate_index::IndexHash;
@@ -36,11 +37,13 @@ pub(crate) async fn write_together(
         rejects: Vec::new(),
         max_sequence: None,
         tie_example: None,
+        old_images: OldImages::default(),
     };
     for own in slices {
         all.rejects.extend(own.rejects);
         all.max_sequence = all.max_sequence.max(own.max_sequence);
         all.tie_example = all.tie_example.or(own.tie_example);
+        all.old_images.add(own.merged.old_images);
     }
     Ok(all)
 }

@@ -30,6 +30,8 @@ pub(super) struct BatchValues {
     pub(super) omitted: Vec<String>,
     /// Set if the source's order breaks ties.
     pub(super) input_order: Option<tidegate_change::source::InputOrder>,
+    /// Whether the numbers of the events are their ranks.
+    pub(super) reads_numbers: bool,
     /// Whether deletes take their sequence from columns, which they may lack.
     pub(super) checks_deletes: bool,
     /// Whether the events are a seed, whose lowest sequence may be a struct of NULLs.
@@ -47,6 +49,7 @@ impl Classifier {
             self.batch.snapshot = Some((sequence, snapshot.time));
         }
         self.batch.input_order = read.input_order;
+        self.batch.reads_numbers = read.reads_numbers;
         self.batch.is_seed = read.is_seed;
         self.batch.checks_deletes = !read.is_seed
             && read.snapshot.is_none()

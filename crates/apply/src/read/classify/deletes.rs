@@ -125,11 +125,15 @@ impl Classifier {
         undated: &[usize],
         mut changes: Classified,
     ) -> Result<Classified> {
+        let events = changes.events_in_batch.values();
+        if self.batch.reads_numbers {
+            changes.ranks = SourceRank::of_numbers(batch, events);
+        } else if self.batch.input_order.is_some() {
+            changes.ranks = SourceRank::of_events(batch, self.spec.source.format, events);
+        }
         if self.batch.input_order.is_none() {
             return Ok(changes);
         }
-        let events = changes.events_in_batch.values();
-        changes.ranks = SourceRank::of_events(batch, self.spec.source.format, events);
         if !undated.is_empty() {
             let events = changes.events_in_batch.len();
             changes.ranks.resize(events, SourceRank::default());

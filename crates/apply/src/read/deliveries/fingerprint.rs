@@ -25,8 +25,10 @@ impl Sample {
         }
     }
 
-    pub(super) fn overlaps(&self, other: &Self) -> bool {
-        self.0.iter().any(|hash| other.0.contains(hash))
+    /// The number of its hashes that the other sample has too, and whether those are most of them.
+    pub(super) fn shared_with(&self, other: &Self) -> (usize, bool) {
+        let count = self.0.iter().filter(|hash| other.0.contains(hash)).count();
+        (count, 2 * count > self.0.len())
     }
 
     pub(super) fn is_empty(&self) -> bool {

@@ -74,17 +74,40 @@ impl History {
             .flat_map(|(start, end)| [*start, *end])
     }
 
-    /// Whether a file repeats records of an earlier one without being a copy or an extension of any, as a corrected
-    /// file does.
-    pub(super) fn is_revised_by(&self, file: &Fingerprint) -> bool {
+    /// Whether a file is a copy or an extension of an earlier one.
+    pub(super) fn is_contained_in(&self, file: &Fingerprint) -> bool {
+        self.files
+            .iter()
+            .any(|earlier| file.sum(&earlier.records) == earlier.sum)
+    }
+
+    /// Whether a file continues an earlier one in any way, or may do so, and therefore needs the same kind of keys.
+    pub(super) fn may_know(&self, file: &Fingerprint) -> bool {
+        self.is_contained_in(file)
+            || self.unknown_below.is_some_and(|end| file.end() < end)
+            || self
+                .files
+                .iter()
+                .any(|earlier| file.sum(&earlier.records) == 0)
+    }
+
+    /// None unless a file repeats records of an earlier one without being a copy or an extension of any, as a corrected
+    /// file does. It is true if the file repeats most of them.
+    pub(super) fn revision_by(&self, file: &Fingerprint) -> Option<bool> {
         let is_contained = |earlier: &Delivery| file.sum(&earlier.records) == earlier.sum;
         let is_known = |earlier: &Delivery| {
             (is_contained(earlier) && end_of(&earlier.records) == file.end())
                 || file.sum(&earlier.records) == 0
         };
-        let is_revised =
-            |earlier: &Delivery| !is_contained(earlier) && earlier.sample.overlaps(&file.sample);
-        !self.files.iter().any(is_known) && self.files.iter().any(is_revised)
+        if self.files.iter().any(is_known) {
+            return None;
+        }
+        let others = self.files.iter().filter(|earlier| !is_contained(earlier));
+        let shared = others.map(|earlier| earlier.sample.shared_with(&file.sample));
+        shared
+            .filter(|(count, _)| *count > 0)
+            .map(|(_, is_most)| is_most)
+            .max()
     }
 
     /// Records a file and returns its salts; None if it cannot be compared, and stays unsalted.

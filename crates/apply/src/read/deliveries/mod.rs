@@ -1,38 +1,49 @@
 //! Distinguishes files with the same name in append tables (R-K7).
 //!
-//! A row's key is its file name, record number and content digest. A file is a redelivery only if it equals or
-//! extends an earlier file of that name. Any other file gets a salt that is added to its digests, so that records
-//! which happen to match are kept. The first file of a name has salt 0.
+//! A row's key is its file name, record number and content digest. A file that a ledger has admitted has a tag after its name,
+//! which tells it from all other files.
+//!
+//! Input without a path has no tag, and neither had any file before protocol 13. Such a file is a redelivery only if it equals
+//! or extends an earlier file of that name. Any other file gets a salt that is added to its digests, so that records which
+//! happen to match are kept. The first file of a name has salt 0. A tagged file that continues such a file loses its tag.
 //!
 //! - `fingerprint`: the checksums that reading computes.
 //! - `history`: the earlier files of one name, and the decision.
 //! - `identity`: the columns that identify records after a column change.
+//! - `tags`: the names of tagged files, and their stored rows.
+//! - `repeats`: equal records at a log position that chunks or batches divide.
 //! - `twins`: records that nothing tells apart.
 //! - `stored`: the histories in the Delta log.
 
 mod fingerprint;
 mod history;
 pub(crate) mod identity;
+pub(crate) mod repeats;
 mod stored;
+pub(crate) mod tags;
 pub(crate) mod twins;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use arrow::array::{ArrayRef, AsArray, BinaryBuilder};
+use arrow::array::{Array, ArrayRef, AsArray, BinaryBuilder};
 use serde::{Deserialize, Serialize};
 use tidegate_change::position::FileKey;
 use tidegate_change::spec::TableMode;
 use tidegate_change::{Result, Warning, WarningCode, Warnings};
-use tidegate_delta::TableSnapshot;
 use tidegate_delta::actions::DomainMetadata;
+use tidegate_delta::{Domain, TableSnapshot};
 
 pub(crate) use self::fingerprint::Fingerprint;
-use self::history::Salts;
+use self::history::{History, Salts};
 use self::identity::FormerColumns;
 use self::stored::{Histories, name_id};
+use self::tags::{rows_by_tag, tagged_name};
 use crate::work::Work;
+
+/// What a tag adds to a key.
+const TAG_BYTES: usize = 17;
 
 /// How one round of reading identifies the rows of files.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -48,9 +59,27 @@ pub(crate) struct Deliveries {
     salts: BTreeMap<u32, Salts>,
     #[serde(default)]
     pub(crate) former_columns: FormerColumns,
+    /// By source: the name with a tag that its keys get.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    tagged: BTreeMap<u32, String>,
     /// Only the coordinator needs these.
     #[serde(skip)]
     known: Arc<Histories>,
+    /// By tagged source. Only the coordinator needs these.
+    #[serde(skip)]
+    admitted: Arc<BTreeMap<u32, AdmittedFile>>,
+}
+
+/// What decides whether a tagged file stops its table.
+#[derive(Debug, PartialEq)]
+struct AdmittedFile {
+    name: String,
+    tag: u64,
+    /// The stored rows of its earlier version, and whether it must contain them.
+    revised: Option<History>,
+    is_revision: bool,
+    /// Whether an untagged file of its name was most likely at the same path, and no ledger knows better.
+    may_revise_untagged: bool,
 }
 
 /// The outcome of comparing a batch's files with earlier ones.
@@ -62,11 +91,24 @@ pub(crate) enum Comparison {
     Final(Vec<DomainMetadata>),
 }
 
+/// The stop for a file whose earlier version has left rows that the table cannot replace.
+#[must_use]
+pub fn changed_file(name: &str) -> Warning {
+    let cause =
+        "the file has changed since it was applied, so its records would be added a second time";
+    Warning::new(WarningCode::ChangedFile, cause)
+        .with_remedy("to skip it, move it out of the source; to apply it whole, first delete its earlier rows")
+        .about(name)
+        .at(name)
+}
+
 /// Removes what depends on the digests of the stored records. The next batch recovers the histories from the rows.
 pub(crate) fn forget(snapshot: &TableSnapshot) -> Vec<DomainMetadata> {
     let names = snapshot.domains.names();
     let stale = names.filter(|name| {
-        stored::DOMAIN.includes(name.as_ref()) || identity::DOMAIN.includes(name.as_ref())
+        [stored::DOMAIN, identity::DOMAIN, Domain::LastRecords]
+            .iter()
+            .any(|domain| domain.includes(name.as_ref()))
     });
     stale.map(DomainMetadata::unset).collect()
 }
@@ -86,8 +128,43 @@ impl Deliveries {
         let cuts = names
             .iter()
             .filter_map(|name| Some((*name, known.get(*name)?.cuts().collect())));
+        let mut cuts: BTreeMap<u64, BTreeSet<u64>> = cuts.collect();
+
+        let revisions = work
+            .sources
+            .iter()
+            .filter(|source| source.admission.shares_tag);
+        let tags = revisions
+            .filter_map(|source| source.admission.tag)
+            .collect();
+        let stored = Box::pin(rows_by_tag(&work.root, &work.snapshot, &tags)).await?;
+        let (mut tagged, mut admitted) = (BTreeMap::new(), BTreeMap::new());
+        for ((number, source), name) in (0..).zip(&work.sources).zip(&names) {
+            let Some(tag) = source.admission.tag else {
+                continue;
+            };
+            let rows = stored.get(&tag).filter(|_| source.admission.shares_tag);
+            let revised = rows.map(tags::FileRows::history);
+            if let Some(history) = &revised {
+                cuts.entry(*name).or_default().extend(history.cuts());
+            }
+            let tagged_name =
+                rows.map_or_else(|| tagged_name(&source.name, tag), |rows| rows.name.clone());
+            tagged.insert(number, tagged_name);
+            let file = AdmittedFile {
+                name: source.name.clone(),
+                tag,
+                revised,
+                is_revision: source.admission.is_revision,
+                may_revise_untagged: source.admission.is_revision
+                    || (!source.admission.is_repeat && source.directories_above().is_empty()),
+            };
+            admitted.insert(number, file);
+        }
         Ok(Self {
-            cuts: cuts.collect(),
+            cuts,
+            tagged,
+            admitted: Arc::new(admitted),
             names,
             first_source: 0,
             salts: BTreeMap::new(),
@@ -116,37 +193,60 @@ impl Deliveries {
             first_source: *sources.start(),
             salts: salts.collect(),
             former_columns: self.former_columns.clone(),
+            tagged: self
+                .tagged
+                .range(sources)
+                .map(|(source, name)| (*source, name.clone()))
+                .collect(),
             known: Arc::default(),
+            admitted: Arc::default(),
         })
     }
 
-    /// Adds the keys of a source's valid events to its fingerprint, and salts them.
+    /// Adds the keys of a source's valid events to its fingerprint, and tags or salts them. If it tags them, it returns
+    /// the keys from before.
     pub(crate) fn identify(
         &self,
         source: u32,
         keys: &mut [ArrayRef],
         fingerprint: &mut Fingerprint,
-    ) {
+    ) -> Option<ArrayRef> {
         let (Some(name), [keys]) = (self.name(source), keys) else {
-            return;
+            return None;
         };
-        let Some(unsalted) = keys.as_binary_opt::<i32>() else {
-            return;
-        };
-        let cuts = self.cuts.get(name);
-        for key in unsalted.iter().flatten().filter_map(FileKey::parse) {
-            fingerprint.add(&key, cuts);
-        }
-        if let Some(salts) = self.salts.get(&source) {
-            let mut salted = BinaryBuilder::new();
-            for bytes in unsalted {
-                match bytes.and_then(FileKey::parse) {
-                    Some(key) => salted.append_value(key.salted(salts.at(key.record))),
-                    None => salted.append_option(bytes),
-                }
+        let plain = keys.as_binary_opt::<i32>()?;
+        let (cuts, tagged, salts) = (
+            self.cuts.get(name),
+            self.tagged.get(&source),
+            self.salts.get(&source),
+        );
+        if tagged.is_none() || cuts.is_some() {
+            for key in plain.iter().flatten().filter_map(FileKey::parse) {
+                fingerprint.add(&key, cuts);
             }
-            *keys = Arc::new(salted.finish());
         }
+        if tagged.is_none() && salts.is_none() {
+            return None;
+        }
+
+        let prefix = tagged.map(|name| FileKey::prefix_of(name));
+        let bytes = plain.values().len() + plain.len() * TAG_BYTES;
+        let (mut changed, mut scratch) =
+            (BinaryBuilder::with_capacity(plain.len(), bytes), Vec::new());
+        for bytes in plain {
+            match (bytes.and_then(FileKey::parse), &prefix, salts) {
+                (Some(key), Some(prefix), _) => {
+                    key.write_under(prefix, &mut scratch);
+                    changed.append_value(&scratch);
+                }
+                (Some(key), None, Some(salts)) => {
+                    changed.append_value(key.salted(salts.at(key.record)));
+                }
+                _ => changed.append_option(bytes),
+            }
+        }
+        let before = std::mem::replace(keys, Arc::new(changed.finish()));
+        prefix.map(|_| before)
     }
 
     /// Decides which files are redeliveries.
@@ -166,15 +266,36 @@ impl Deliveries {
             let Some(name) = self.name(*source) else {
                 continue;
             };
+            let admitted = self.admitted.get(source);
+            let revised = admitted.and_then(|file| file.revised.as_ref());
+            let untagged = histories.get(*name).filter(|_| revised.is_none());
+            let revision = untagged.and_then(|history| history.revision_by(file));
+            let is_changed = revised.is_some_and(|stored| !stored.is_contained_in(file));
+            match admitted {
+                // Records that happen to match those of the earlier version are kept.
+                Some(admitted) if is_changed && !admitted.is_revision => {
+                    let variant = format!("{} {:x}", admitted.name, file.sum(&[(0, u64::MAX)]));
+                    next.tagged.insert(*source, tagged_name(&variant, admitted.tag));
+                }
+                Some(admitted) if is_changed || (revision == Some(true) && admitted.may_revise_untagged) => {
+                    warnings.push(changed_file(&admitted.name));
+                }
+                Some(admitted) if !admitted.may_revise_untagged => {}
+                _ if revision.is_some() => warnings.push(Warning::new(
+                    WarningCode::FileNameReused,
+                    "a file has the name and some of the records of an earlier one, but is neither a copy nor an extension, so they were appended again; if it is a correction, restore the table to the version before the earlier file, otherwise give files unique names",
+                )),
+                _ => {}
+            }
+            let stored = self.known.get(*name).filter(|_| revised.is_none());
+            if admitted.is_some() && !stored.is_some_and(|history| history.may_know(file)) {
+                continue;
+            }
+
+            next.tagged.remove(source);
             let history = histories.entry(*name);
             for cut in history.cuts() {
                 next.cuts.entry(*name).or_default().insert(cut);
-            }
-            if history.is_revised_by(file) {
-                warnings.push(Warning::new(
-                    WarningCode::FileNameReused,
-                    "a file has the name and some of the records of an earlier one, but is neither a copy nor an extension, so they were appended again; if it is a correction, restore the table to the version before the earlier file, otherwise give files unique names",
-                ));
             }
             match history.admit(file) {
                 Some(salts) if salts.is_empty() => {}
@@ -185,9 +306,11 @@ impl Deliveries {
                 )),
             }
         }
-        Ok(match next.salts == self.salts && next.cuts == self.cuts {
-            true => Comparison::Final(histories.changes_from(&self.known)?),
-            false => Comparison::ReadAgain(next),
-        })
+        Ok(
+            match next.salts == self.salts && next.cuts == self.cuts && next.tagged == self.tagged {
+                true => Comparison::Final(histories.changes_from(&self.known)?),
+                false => Comparison::ReadAgain(next),
+            },
+        )
     }
 }

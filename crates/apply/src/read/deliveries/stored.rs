@@ -2,20 +2,14 @@
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
-use std::sync::Arc;
 
-use arrow::array::AsArray;
-use arrow::datatypes::{Field, Schema};
-use roaring::RoaringTreemap;
-use tidegate_change::position::{FileKey, POSITION_TYPE};
-use tidegate_change::{Result, hidden};
+use tidegate_change::Result;
 use tidegate_delta::actions::DomainMetadata;
-use tidegate_delta::data::{ReadOptions, read_file};
 use tidegate_delta::{Domain, TableRoot, TableSnapshot};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::fingerprint::extend;
 use super::history::History;
+use super::tags::{FileRows, tag_of};
 
 /// Present once the table keeps histories. Shards are named `tidegate.files.N`.
 pub(super) const DOMAIN: Domain = Domain::Files;
@@ -31,14 +25,6 @@ pub(super) struct Histories {
     shards: BTreeMap<u64, BTreeMap<u64, History>>,
     /// Whether they were recovered from the rows, and are not in the log yet.
     is_recovered: bool,
-}
-
-/// The stored rows of one file name.
-#[derive(Default)]
-struct StoredRows {
-    records: RoaringTreemap,
-    sum: u64,
-    has_repeats: bool,
 }
 
 impl Histories {
@@ -61,40 +47,14 @@ impl Histories {
 
     /// Scans the keys of a table that has no histories. This happens once.
     async fn recover(root: &TableRoot, snapshot: &TableSnapshot) -> Result<Self> {
-        let projection = Schema::new(vec![Field::new(hidden::POSITION, POSITION_TYPE, true)]);
-        let options = ReadOptions::live(Arc::new(projection));
-        let mut by_name: BTreeMap<u64, StoredRows> = BTreeMap::new();
-        let files: Vec<_> = snapshot.files.iter().cloned().collect();
-        for file in files {
-            let mut stream = read_file(root, snapshot.schema(), &file, &options).await?;
-            while let Some(batch) = stream.next_batch().await? {
-                for key in batch
-                    .rows
-                    .column(0)
-                    .as_binary::<i32>()
-                    .iter()
-                    .flatten()
-                    .filter_map(FileKey::parse)
-                {
-                    let rows = by_name.entry(name_id(key.name)).or_default();
-                    rows.has_repeats |= !rows.records.insert(key.record);
-                    rows.sum = rows.sum.wrapping_add(key.checksum());
-                }
-            }
-        }
+        let untagged = |name: &[u8]| tag_of(name).is_none().then(|| name_id(name));
+        let by_name = FileRows::scan(root, snapshot, untagged).await?;
         let mut histories = Self {
             is_recovered: true,
             ..Self::default()
         };
         for (name, rows) in by_name {
-            let mut ranges = Vec::new();
-            for record in &rows.records {
-                extend(&mut ranges, (record, record + 1));
-            }
-            *histories.entry(name) = match rows.has_repeats {
-                true => History::unknown(),
-                false => History::recovered(ranges, rows.sum),
-            };
+            *histories.entry(name) = rows.history();
         }
         Ok(histories)
     }

@@ -3,10 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use arrow::array::{Array, StructArray};
+use arrow::array::{Array, ArrayRef, StructArray};
 use arrow::buffer::NullBuffer;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use tidegate_change::mutants::{Mutant, is_on};
 use tidegate_change::sequence::{SequenceBytes, SequenceEncoder};
 use tidegate_change::source::SourceOperation;
 use tidegate_change::spec::layout::SequenceSource;
@@ -69,6 +70,15 @@ impl LedgerChanges {
     }
 }
 
+/// The file from which some events come.
+pub(crate) struct EventSource {
+    pub(crate) number: u32,
+    /// The keys that the events had before they got the file's tag. An erasure may have recorded those.
+    pub(crate) untagged: Option<ArrayRef>,
+    /// As in [`crate::FileAdmission`].
+    pub(crate) is_repeat: bool,
+}
+
 /// The filter of one round of reading.
 pub(crate) struct ErasedKeys {
     ledger: Arc<Ledger>,
@@ -78,6 +88,7 @@ pub(crate) struct ErasedKeys {
     /// Whether the events come from a change feed, which has the time of each.
     is_feed: bool,
     is_snapshot: bool,
+    is_append: bool,
     /// Whether any event can be newer than an erasure.
     is_ordered: bool,
     /// The position of a mirror's row id among the key columns.
@@ -116,6 +127,7 @@ impl ErasedKeys {
             written_ms: spec.written_ms.clone(),
             is_feed: spec.resolved.spec.source.format == SourceFormat::Delta,
             is_snapshot: spec.snapshot.is_some(),
+            is_append: mode == TableMode::Append,
             is_ordered: mode == TableMode::Snapshot
                 || (mode != TableMode::Append && layout.sequence_by != SequenceSource::None),
         }))
@@ -130,7 +142,7 @@ impl ErasedKeys {
     /// The events that are applied. The others, and the rejects of erased keys, count as ignored.
     pub(crate) fn filter(
         &self,
-        source: u32,
+        source: &EventSource,
         mut part: EventPart,
         (batch, classified): (&SourceBatch, &mut Classified),
         encoder: &SequenceEncoder,
@@ -148,10 +160,23 @@ impl ErasedKeys {
         let key_count = identities.len();
         for hasher in self.ledger.hashers() {
             identities.extend(self.aliases(hasher, &part, batch, classified)?);
+            if let Some(keys) = &source.untagged {
+                identities.push(hasher.hashes(std::slice::from_ref(keys))?);
+            }
+            let keys = source.untagged.as_ref().or_else(|| part.keys.first());
+            if let Some(keys) =
+                keys.filter(|_| self.is_append && source.is_repeat && !is_on(Mutant::RevivesErased))
+            {
+                identities.push(aliases::of_file_records(hasher, keys)?);
+            }
         }
         let mut kept = Vec::with_capacity(part.len());
         let mut in_source = 0;
-        let written_ms = self.written_ms.get(source as usize).copied().flatten();
+        let written_ms = self
+            .written_ms
+            .get(source.number as usize)
+            .copied()
+            .flatten();
         'events: for event in 0..part.len() {
             let kind = part.kinds[event];
             // An identical row may remain, so a delete is recognized only by its key.

@@ -9,6 +9,7 @@ use tidegate_apply::{
 };
 use tidegate_change::mutants::{Mutant, is_on};
 use tidegate_change::outcome::CommitOverhead;
+use tidegate_change::source::InputOrder;
 use tidegate_change::{BatchResult, Code, Error, ExpectationCounts, Result, Warning};
 use tidegate_delta::actions::Action;
 use tidegate_delta::{DeltaLog, TableSnapshot};
@@ -20,14 +21,19 @@ use crate::coordinator::Coordinator;
 use crate::coordinator::commit::attempt::{OpenTry, Progress};
 use crate::coordinator::log::answer::stored_answer;
 use crate::coordinator::log::draft::{CommitDraft, Draft};
+use crate::coordinator::log::emptied;
 use crate::coordinator::log::resolved_spec;
 use crate::coordinator::notes::{stops, warnings};
 use crate::coordinator::passing::Clearance;
 use crate::coordinator::writers::writer::Writer;
+use crate::format::Feature;
 use crate::metadata::{
     CommitKind, LogProgress, OffsetRange, Outcome, PreparePart, Refusal, Standing, TableState,
     Watermark,
 };
+
+/// Counts the files that a ledger has left out of a batch, among the records that are no row events.
+const SKIPPED_FILES: &str = "applied_file";
 
 /// The first half of a try.
 pub(crate) enum Executed {
@@ -246,6 +252,9 @@ impl Coordinator {
         manifest.warnings.extend(request.view_counts.warnings());
         let small_cache = self.cache_warning(open, &snapshot, manifest.downloaded_bytes)?;
         manifest.warnings.extend(small_cache);
+        if let skipped @ 1.. = request.view_counts.skipped_files() {
+            manifest.other.insert(SKIPPED_FILES.to_owned(), skipped);
+        }
         let mut result = batch.result(table, &manifest, elapsed);
         if request.dry_run {
             return Ok(Executed::Ended(Try::Answered(Box::new(result))));
@@ -266,11 +275,23 @@ impl Coordinator {
             .extend(stops::of_batch(&snapshot, request)?);
         let domains = request.view_counts.domain_actions(&snapshot)?;
         manifest.actions.extend(domains);
+        let (root, attempt) = (open.log.root(), self.cluster.attempt_id(open.attempt));
+        if let Some(extension) = request.view_counts.extension() {
+            let domains = extension.domains(root, &snapshot, attempt).await?;
+            manifest
+                .actions
+                .extend(domains.into_iter().map(Action::Domain));
+        }
+        if request.editor.is_some() && manifest.counters.deleted > 0 {
+            manifest
+                .actions
+                .extend(emptied::record_deletion(&snapshot)?);
+        }
         let offsets = risen(open.table, &result.offsets);
         let draft = Draft {
             id: open.id,
             table: open.table,
-            attempt: self.cluster.attempt_id(open.attempt),
+            attempt,
             kind: CommitKind::Batch,
             batches: std::slice::from_ref(&request.key),
             sources: &request.sources,
@@ -385,11 +406,17 @@ impl Coordinator {
         let request = batch.request;
         let mut limits = self.cluster.options.limits.clone();
         limits.memory_bytes = batch.acquire_memory().await?;
-        let stops = stops::stop_record(&snapshot, self.cluster.known_state().protocol)?;
+        let protocol = self.cluster.known_state().protocol;
+        let stops = stops::stop_record(&snapshot, protocol)?;
+        let keeps_order = Feature::RERUNS.is_in(protocol);
         Ok(Work {
             role: BatchRole::Ordinary,
             accepted: stops.accepted_for(&request.owner()),
-            input_order: request.input_order,
+            input_order: match request.input_order {
+                InputOrder::Numbered if !keeps_order => InputOrder::Unordered,
+                order => order,
+            },
+            keeps_order,
             ancestors: self.cluster.snapshots.ancestors(open.id, &snapshot),
             source_snapshot: request.snapshot.clone(),
             root: open.log.root().clone(),

@@ -4,11 +4,23 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use tidegate_change::{ExpectationCounts, ExpectationReport, Result, Warning, Warnings};
+use futures::future::BoxFuture;
+use tidegate_change::{AttemptId, ExpectationCounts, ExpectationReport, Result, Warning, Warnings};
 use tidegate_delta::actions::{Action, DomainMetadata};
-use tidegate_delta::{Domain, TableSnapshot};
+use tidegate_delta::{Domain, TableRoot, TableSnapshot};
 
 type DeriveDomain = Arc<dyn Fn(&TableSnapshot) -> Result<DomainMetadata> + Send + Sync>;
+
+/// Adds domains to a batch's commit, together with the files that they name.
+pub trait CommitExtension: Send + Sync {
+    /// The domains of a commit that builds on `base`. The names of new files must carry the attempt.
+    fn domains<'a>(
+        &'a self,
+        root: &'a TableRoot,
+        base: &'a TableSnapshot,
+        attempt: AttemptId,
+    ) -> BoxFuture<'a, Result<Vec<DomainMetadata>>>;
+}
 
 /// What the expectations of views found, by `view.rule`, and the domains that the batch's commit sets. Clones share both.
 #[derive(Clone, Default)]
@@ -19,6 +31,8 @@ struct Reported {
     expectations: ExpectationReport,
     warnings: Warnings,
     domains: BTreeMap<&'static str, DeriveDomain>,
+    extension: Option<Arc<dyn CommitExtension>>,
+    skipped_files: u64,
 }
 
 impl ViewCounts {
@@ -60,6 +74,24 @@ impl ViewCounts {
         derive: impl Fn(&TableSnapshot) -> Result<DomainMetadata> + Send + Sync + 'static,
     ) {
         self.lock().domains.insert(kind.name(), Arc::new(derive));
+    }
+
+    /// Sets what else the commit stores.
+    pub fn extend_commit(&self, extension: impl CommitExtension + 'static) {
+        self.lock().extension = Some(Arc::new(extension));
+    }
+
+    pub(crate) fn extension(&self) -> Option<Arc<dyn CommitExtension>> {
+        self.lock().extension.clone()
+    }
+
+    /// Reports that so many files were left out of the batch, because the table has them.
+    pub fn skip_files(&self, count: u64) {
+        self.lock().skipped_files = count;
+    }
+
+    pub(crate) fn skipped_files(&self) -> u64 {
+        self.lock().skipped_files
     }
 
     pub(crate) fn domain_actions(&self, base: &TableSnapshot) -> Result<Vec<Action>> {

@@ -154,6 +154,9 @@ pub(super) fn group_len(batches: &[PassingBatch], effect: OrderEffect, bytes_max
         // The events of ordered batches break their ties alike in one merge (R-T7).
         let is_ordered = batch.note.order == Some(InputOrder::Ordered);
         (effect == OrderEffect::None || (effect == OrderEffect::Ties && is_ordered))
+            // The numbers of different batches cannot be compared.
+            && batch.note.order == first.note.order
+            && batch.note.order != Some(InputOrder::Numbered)
             && bytes <= bytes_max
             && batch.note.shape.is_some()
             && batch.note.shape == first.note.shape

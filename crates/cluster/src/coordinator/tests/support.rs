@@ -117,6 +117,8 @@ pub(super) fn request(id: &str, content: &str) -> BatchRequest {
             stamp: None,
             origin: None,
             written_ms: None,
+            trace: None,
+            admission: Default::default(),
         }],
         offsets: BTreeMap::new(),
         dry_run: false,

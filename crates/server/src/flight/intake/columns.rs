@@ -81,6 +81,7 @@ impl Content for Columns {
         let input_digest = Digest(*hasher.finalize().as_bytes());
         Ok(Written {
             origins: std::collections::BTreeMap::new(),
+            traces: Vec::new(),
             names: vec![stream_name(input_digest)],
             format: Some(format),
             input_digest,

@@ -5,11 +5,12 @@ use std::path::PathBuf;
 
 use arrow::array::{Array, AsArray, RecordBatch};
 use arrow::datatypes::{DataType, Int64Type, Schema};
+use tidegate_change::file_trace::FileTrace;
 use tidegate_change::{Code, Error, Result};
 use tidegate_decode::FileFormat;
 use tidegate_engine::input::InputDigest;
 use tidegate_engine::spool::Upload;
-use tidegate_rpc::flight::{CHUNK, FILE, FILE_NUMBER, PARTITIONS};
+use tidegate_rpc::flight::{CHUNK, FILE, FILE_NUMBER, PARTITIONS, TRACE};
 
 use super::{Content, IntakeLimits, Written, column, invalid};
 
@@ -26,6 +27,7 @@ pub(super) struct Files {
     digest: InputDigest,
     names: Vec<String>,
     origins: BTreeMap<usize, PathBuf>,
+    traces: Vec<Option<FileTrace>>,
 }
 
 struct OpenFile {
@@ -54,6 +56,7 @@ impl Files {
             digest: InputDigest::default(),
             names: Vec::new(),
             origins: BTreeMap::new(),
+            traces: Vec::new(),
         })
     }
 
@@ -61,7 +64,7 @@ impl Files {
         &mut self,
         name: &str,
         number: Option<i64>,
-        partitions: &str,
+        (partitions, trace): (&str, Option<FileTrace>),
         chunk: &[u8],
     ) -> Result<()> {
         let goes_on = self
@@ -71,6 +74,7 @@ impl Files {
         if !goes_on {
             self.end();
             self.begin(name, number)?;
+            self.traces.push(trace.filter(|_| name != "-"));
             if !partitions.is_empty() {
                 check_name(partitions)?;
                 self.origins
@@ -118,6 +122,10 @@ impl Content for Files {
             .column_by_name(PARTITIONS)
             .map(|_| column(batch, PARTITIONS, &DataType::Utf8))
             .transpose()?;
+        let traces = batch
+            .column_by_name(TRACE)
+            .map(|_| column(batch, TRACE, &DataType::Utf8))
+            .transpose()?;
         let (names, chunks) = (names.as_string::<i32>(), chunks.as_binary::<i64>());
         for row in 0..batch.num_rows() {
             if names.is_null(row) || chunks.is_null(row) {
@@ -131,7 +139,18 @@ impl Content for Files {
                 .as_ref()
                 .filter(|values| values.is_valid(row))
                 .map_or("", |values| values.as_string::<i32>().value(row));
-            self.piece(names.value(row), number, directories, chunks.value(row))?;
+            // A client that sends no traces may still send files.
+            let trace = traces.as_ref().filter(|values| values.is_valid(row));
+            let trace = trace.map_or_else(
+                || Some(FileTrace::default()),
+                |values| FileTrace::parse(values.as_string::<i32>().value(row)),
+            );
+            self.piece(
+                names.value(row),
+                number,
+                (directories, trace),
+                chunks.value(row),
+            )?;
         }
         Ok(())
     }
@@ -144,6 +163,7 @@ impl Content for Files {
         Ok(Written {
             names: self.names,
             origins: self.origins,
+            traces: self.traces,
             format: self.format,
             input_digest: self.digest.finish(),
         })

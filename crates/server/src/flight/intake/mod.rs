@@ -21,7 +21,8 @@ use arrow_flight::FlightData;
 use arrow_flight::decode::{DecodedPayload, FlightDataDecoder};
 use arrow_flight::error::FlightError;
 use futures::{Stream, StreamExt};
-use tidegate_apply::work::SourceFile;
+use tidegate_apply::work::{FileAdmission, SourceFile};
+use tidegate_change::file_trace::FileTrace;
 use tidegate_change::{Code, Digest, Error, Result};
 use tidegate_decode::FileFormat;
 use tidegate_engine::input::SourceSet;
@@ -81,6 +82,8 @@ struct Written {
     names: Vec<String>,
     /// The sender's paths of the files that have partition directories, by their position in `names`.
     origins: BTreeMap<usize, PathBuf>,
+    /// Where each file came from. Empty for rows.
+    traces: Vec<Option<FileTrace>>,
     format: Option<FileFormat>,
     input_digest: Digest,
 }
@@ -106,6 +109,8 @@ impl Intake {
             stamp: None,
             origin: written.origins.get(&position).cloned(),
             written_ms: None,
+            trace: written.traces.get(position).copied().flatten(),
+            admission: FileAdmission::default(),
         };
         let files = written
             .names

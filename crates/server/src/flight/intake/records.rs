@@ -154,6 +154,7 @@ impl Content for Records {
         let input_digest = Digest(*hasher.finalize().as_bytes());
         Ok(Written {
             origins: std::collections::BTreeMap::new(),
+            traces: Vec::new(),
             names: vec![stream_name(input_digest)],
             format: Some(FileFormat::Records),
             input_digest,

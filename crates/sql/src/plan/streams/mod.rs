@@ -5,6 +5,7 @@
 
 mod lookups;
 pub(super) mod new_rows;
+pub(super) mod order;
 pub(super) mod versions;
 
 use std::collections::BTreeMap;

@@ -1,16 +1,14 @@
 //! The format `text`: each line of a file is a row, with the values of its partition directories.
 
-use std::fs::File;
-use std::path::Path;
 use std::sync::Arc;
 
 use arrow::array::{ArrayRef, RecordBatch, StringArray};
 use arrow::datatypes::FieldRef;
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
-use tidegate_apply::{SourceFile, SourceInput};
-use tidegate_change::{Error, Result};
-use tidegate_decode::{Input, TextLines, partitions_below};
+use tidegate_apply::SourceFile;
+use tidegate_change::Result;
+use tidegate_decode::{TextLines, partitions_below};
 
 use super::{FileOptions, Files, Inference, Reader};
 use crate::error::from_arrow;
@@ -65,36 +63,44 @@ fn partition_columns(reader: &Reader, file: &SourceFile, rows: usize) -> Result<
 
 pub(super) fn read(reader: &Arc<Reader>, file: usize) -> BoxStream<'static, Result<RecordBatch>> {
     let reader = Arc::clone(reader);
-    let batches = stream::try_unfold((reader, None), move |(reader, lines)| async move {
-        // Reading never waits, so this is where a deadline can end it.
-        tokio::task::yield_now().await;
-        let mut lines = lines.map_or_else(|| open(&reader, file), Ok)?;
-        let source = &reader.decoder.files.selected[file];
-        let values: StringArray = lines.next_batch().map_err(|e| e.context(&source.name))?;
+    let batches = stream::try_unfold(
+        (reader, None, 0),
+        move |(reader, opened, first)| async move {
+            // Reading never waits, so this is where a deadline can end it.
+            tokio::task::yield_now().await;
+            let source = &reader.decoder.files.selected[file];
+            let (mut lines, applied) = opened.map_or_else(|| open(&reader, source), Ok)?;
+            let values: StringArray = lines.next_batch().map_err(|e| e.context(&source.name))?;
 
-        let rows = arrow::array::Array::len(&values);
-        if rows == 0 {
-            return Ok(None);
-        }
-        let columns = [
-            vec![Arc::new(values) as ArrayRef],
-            partition_columns(&reader, source, rows)?,
-        ];
-        let batch = reader.with_added_columns(file, columns.concat(), rows, Vec::new())?;
-        Ok(Some((batch, (reader, Some(lines)))))
-    });
+            let end = first + arrow::array::Array::len(&values);
+            if end == first {
+                return Ok(None);
+            }
+            let records = applied.clamp(first, end)..end;
+            let columns = [
+                vec![Arc::new(values.slice(records.start - first, records.len())) as ArrayRef],
+                partition_columns(&reader, source, records.len())?,
+            ];
+            let batch = reader.with_added_columns(
+                file,
+                columns.concat(),
+                records.map(|record| record as u64),
+                Vec::new(),
+            )?;
+            Ok(Some((batch, (reader, Some((lines, applied)), end))))
+        },
+    );
     batches.into_stream().boxed()
 }
 
-fn open(reader: &Reader, file: usize) -> Result<TextLines> {
-    let file = &reader.decoder.files.selected[file];
+/// The lines of a file, and how many of them a pipeline has applied before.
+fn open(reader: &Reader, file: &SourceFile) -> Result<(TextLines, usize)> {
     reader.decoder.require_unchanged(file)?;
-    let open = |path: &Path| File::open(path).map_err(|e| Error::io(&file.name, e));
-    let input = match &file.input {
-        SourceInput::Object(object) => Input::File(open(&object.fetch()?)?),
-        SourceInput::Path(path) | SourceInput::Shared(path) => Input::File(open(path)?),
-        SourceInput::Bytes(bytes) => Input::Bytes(bytes.clone()),
-        SourceInput::Rows(_) => return Err(Error::internal("rows cannot be read as text")),
+    let open =
+        |input| TextLines::open(&reader.decoder.plan, input).map_err(|e| e.context(&file.name));
+    let applied = match file.admission.applied_bytes {
+        0 => 0,
+        bytes => open(file.open()?.start(bytes)?)?.count()?,
     };
-    TextLines::open(&reader.decoder.plan, input).map_err(|e| e.context(&file.name))
+    Ok((open(file.open()?)?, applied))
 }

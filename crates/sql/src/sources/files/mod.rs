@@ -12,7 +12,9 @@ mod spark;
 
 use std::sync::Arc;
 
-use arrow::array::{ArrayRef, AsArray, RecordBatch, StringArray, UInt32Array, new_null_array};
+use arrow::array::{
+    ArrayRef, AsArray, Int64Array, RecordBatch, StringArray, UInt32Array, new_null_array,
+};
 use arrow::compute::{filter_record_batch, is_not_null, take};
 use arrow::datatypes::{DataType, Field, Fields, Schema, SchemaRef};
 use futures::stream::{self, BoxStream};
@@ -20,16 +22,17 @@ use futures::{StreamExt, TryStreamExt};
 use globset::GlobBuilder;
 use serde_json::Value;
 use tidegate_apply::{SourceFile, SourceInput};
+use tidegate_change::mutants::{Mutant, is_on};
 use tidegate_change::source::InvalidEvent;
 use tidegate_change::variant::has_variant;
 use tidegate_change::{Code, Error, Result, SourceBatch, WarningCode, types};
-use tidegate_decode::{Chunk, Chunks, DecodePlan, Decoded, FileFormat, Input};
+use tidegate_decode::{Chunk, Chunks, DecodePlan, Decoded, FileFormat, Input, numbers_by_value};
 use tidegate_engine::statements::QueryFiles;
 use tidegate_expression::spark::{CastMode, read_variants};
 use tidegate_server::extension::NodeHandle;
 
-use super::StreamedRows;
 use super::partitions::Part;
+use super::{StreamedRows, with_order};
 use crate::context::Context;
 use crate::error::{from_arrow, from_datafusion, invalid, unsupported};
 use crate::names::FILE_RULES;
@@ -79,7 +82,13 @@ impl Files {
             false => (options.path.clone(), include),
         };
         let listed = host.files(&context.session.path(&path)?).await?;
-        let selected = select(listed.files(), include.iter().chain(&options.also_include))?;
+        let mut files = listed.files().to_vec();
+        let mut ordered = Vec::from_iter(&mut files);
+        ordered.sort_by_cached_key(|file| numbers_by_value(&file.name));
+        for (number, file) in (0..).zip(ordered) {
+            file.admission.number = number;
+        }
+        let selected = select(&files, include.iter().chain(&options.also_include))?;
         if selected.is_empty() {
             let message = format!("source {}: no files match", options.origin());
             return Err(Error::new(Code::NotFound, message));
@@ -186,7 +195,7 @@ impl Decoder {
                 // Decoding never waits, so this is where a deadline can end it.
                 tokio::task::yield_now().await;
                 let mut chunks =
-                    chunks.map_or_else(|| decoder.open(&decoder.files.selected[file]), Ok)?;
+                    chunks.map_or_else(|| decoder.open_rest(&decoder.files.selected[file]), Ok)?;
                 let decoded = chunks
                     .next()
                     .map(|chunk| decoder.decode(file, &chunk?))
@@ -223,6 +232,22 @@ impl Decoder {
         Ok(())
     }
 
+    /// The records that a pipeline has not applied yet.
+    fn open_rest(&self, file: &SourceFile) -> Result<Chunks> {
+        let chunks = self.open(file)?;
+        if file.admission.applied_bytes == 0 {
+            return Ok(chunks);
+        }
+        let applied = file.open()?.start(file.admission.applied_bytes)?;
+        chunks.after(tidegate_decode::open(
+            &self.plan,
+            file.format.or(self.format),
+            &file.name,
+            applied,
+            None,
+        )?)
+    }
+
     fn open(&self, file: &SourceFile) -> Result<Chunks> {
         self.require_unchanged(file)?;
         let (format, scratch) = (file.format.or(self.format), std::env::temp_dir());
@@ -248,7 +273,7 @@ struct Reader {
     options: FileOptions,
     /// The columns of the files.
     fields: Fields,
-    /// Those, then the rescued data, then the metadata.
+    /// Those, then the rescued data, the metadata and the order.
     schema: SchemaRef,
     /// Decodes records that were repaired.
     json_plan: DecodePlan,
@@ -297,7 +322,7 @@ impl Reader {
             json_plan: DecodePlan::new(&decoded.spec(false)?)?,
             options,
             fields,
-            schema: Arc::new(Schema::new(all)),
+            schema: with_order(&Schema::new(all)),
         })
     }
 
@@ -321,15 +346,15 @@ impl Reader {
                         .and_then(|own| serde_json::from_str(&own).ok());
                     unknown_members(&record.unwrap_or_default(), &self.fields)
                 });
-            batches.push(self.batch(file, batch, unknown.collect())?);
+            batches.push(self.batch(file, batch, &batch.origin.rows, unknown.collect())?);
             if rescues || mode == Mode::Permissive {
                 let repair = Repair {
                     plan: &self.json_plan,
                     fields: &self.fields,
                     mode,
                 };
-                for (batch, rescued) in repair.run(&batch.origin.file, &batch.invalid)? {
-                    batches.push(self.batch(file, &batch, rescued)?);
+                for (batch, records, rescued) in repair.run(&batch.origin.file, &batch.invalid)? {
+                    batches.push(self.batch(file, &batch, &records, rescued)?);
                 }
             } else if mode == Mode::Fail {
                 check(batch)?;
@@ -380,6 +405,7 @@ impl Reader {
         &self,
         file: usize,
         batch: &SourceBatch,
+        records: &[u64],
         rescued: Vec<Members>,
     ) -> Result<RecordBatch> {
         let format = self.decoder.format(file);
@@ -394,18 +420,28 @@ impl Reader {
                 None => Ok(new_null_array(field.data_type(), rows)),
             };
         let columns = self.fields.iter().map(column).collect::<Result<Vec<_>>>()?;
-        self.with_added_columns(file, columns, rows, rescued)
+        self.with_added_columns(file, columns, records.iter().copied(), rescued)
     }
 
-    /// The columns of a file, followed by the rescued data and the metadata.
+    /// The columns of a file, followed by the rescued data, the metadata and the order. `records` ascend within the file.
     fn with_added_columns(
         &self,
         file: usize,
         mut columns: Vec<ArrayRef>,
-        rows: usize,
+        records: impl Iterator<Item = u64>,
         rescued: Vec<Members>,
     ) -> Result<RecordBatch> {
         let file = &self.decoder.files.selected[file];
+        let first = i64::from(file.admission.number) << 32;
+        let kept_bits = if is_on(Mutant::ForgetsRecordOrder) {
+            0
+        } else {
+            u64::MAX
+        };
+        let order = Int64Array::from_iter_values(
+            records.map(|record| first + (record & kept_bits).cast_signed()),
+        );
+        let rows = order.len();
         if self.options.rescued.is_some() {
             let (url, mut rescued) = (metadata::url(file, &self.options), rescued.into_iter());
             let texts = (0..rows).map(|_| {
@@ -420,6 +456,7 @@ impl Reader {
             columns
                 .push(take(&value, &UInt32Array::from(vec![0; rows]), None).map_err(from_arrow)?);
         }
+        columns.push(Arc::new(order));
         let rows = RecordBatch::try_new(Arc::clone(&self.schema), columns);
         rows.and_then(|rows| match self.drops_variants() {
             true => filter_record_batch(&rows, &is_not_null(rows.column(0))?),

@@ -45,9 +45,7 @@ const WITHOUT_EFFECT: [&str; 19] = [
 ];
 
 /// Options with the value that describes what always happens.
-const ALWAYS: [(&str, &str); 11] = [
-    ("allowoverwrites", "true"),
-    ("allowoverwrites", "false"),
+const ALWAYS: [(&str, &str); 9] = [
     ("ignorecorruptfiles", "false"),
     ("ignoreleadingwhitespace", "false"),
     ("ignoretrailingwhitespace", "false"),
@@ -117,6 +115,9 @@ pub(crate) struct FileOptions {
     pub(super) needs_modification_time: bool,
     #[serde(skip_serializing_if = "FileRules::is_default")]
     pub(crate) rules: FileRules,
+    /// It belongs to the pipeline of a stream, and not to its query.
+    #[serde(skip)]
+    pub(crate) allows_overwrites: Option<bool>,
     /// Whether the script computes hashes. It only decides about a warning.
     #[serde(skip)]
     pub(crate) is_hashed: bool,
@@ -271,6 +272,9 @@ impl FileOptions {
                 self.infers_strings = word == "false";
             }
             ("inferschema", "false") | ("primitivesasstring", "true") => self.infers_strings = true,
+            ("allowoverwrites", word @ ("true" | "false")) => {
+                self.allows_overwrites = Some(word == "true");
+            }
             ("infertimestamp", word) => self.infers_json_timestamps = word == "true",
             ("dateformat", _) => self.date_format = Some(value.to_owned()),
             ("timestampformat", _) => self.timestamp_format = Some(value.to_owned()),
@@ -353,6 +357,7 @@ impl FileOptions {
     /// Whether a table's own decoding reads the files in the same way.
     pub(crate) fn are_defaults(&self) -> bool {
         let changes_values = self.infers_strings
+            || self.is_lines
             || self.rules == FileRules::Spark
             || self.columns.iter().any(|own| is_variant(&own.1))
             || self.trims != [false; 2]

@@ -13,7 +13,7 @@ use super::rejection;
 pub(super) type Members = Map<String, Value>;
 
 /// Decoded rows, with the values that were taken out of each.
-pub(super) type Repaired = (SourceBatch, Vec<Members>);
+pub(super) type Repaired = (SourceBatch, Vec<u64>, Vec<Members>);
 
 /// The members of a record, or of its structs, that have no column.
 pub(super) fn unknown_members(record: &Members, fields: &Fields) -> Members {
@@ -100,9 +100,11 @@ impl Repair<'_> {
                     for event in &batch.invalid {
                         misfits.extend(self.without_fault(take(event.place.row)?, event)?);
                     }
-                    let rescued = batch.origin.rows.iter().map(|row| Ok(take(*row)?.rescued));
-                    let rescued = rescued.collect::<Result<_>>()?;
-                    repaired.push((batch, rescued));
+                    let fitted = batch.origin.rows.iter().map(|row| {
+                        take(*row).map(|misfit| (misfit.event.place.row, misfit.rescued))
+                    });
+                    let (records, rescued) = fitted.collect::<Result<_>>()?;
+                    repaired.push((batch, records, rescued));
                 }
             }
         }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use arrow::array::{ArrayRef, AsArray, RecordBatch};
 use arrow::compute::concat_batches;
 use serde_json::Value;
-use tidegate_change::{Code, Error, Result, Warning, WarningCode};
+use tidegate_change::{Code, Error, Result, Warning, WarningCode, hidden};
 use tidegate_privacy::hashes::{ErasedHash, aliases};
 use tidegate_privacy::masks::is_hash;
 
@@ -95,8 +95,8 @@ async fn select_all(
     }
     for alias in row_aliases {
         if selection.hashes.len() + selection.aliases.len() >= HASHES_MAX {
-            let message = "the table has no key, and cannot remember this many rows of one erasure, so a copy or \
-                comparison may restore some; delete them in the source";
+            let message = "the table has no key, and cannot remember this many rows of one erasure, so a copy, a \
+                comparison or a corrected file may restore some; delete them in the source";
             selection
                 .warnings
                 .push(Warning::new(WarningCode::ErasureIncomplete, message));
@@ -151,13 +151,20 @@ fn may_be_hash(column: &ArrayRef) -> bool {
     text.is_some_and(is_hash)
 }
 
-/// The aliases of rows that were selected by some columns, if the table mirrors a source without a key.
+/// The aliases of rows that were selected by some columns, if the table or its source has no key.
 fn aliases_of(
     table: &TableView,
     rows: &RecordBatch,
     names: Vec<String>,
     selection: &mut Selection,
 ) -> Result<Vec<ErasedHash>> {
+    if let Some(keys) = rows
+        .column_by_name(hidden::POSITION)
+        .filter(|keys| !keys.is_empty())
+    {
+        let hashes = aliases::of_file_records(&key_hasher(&table.snapshot)?, keys)?;
+        return Ok(hashes.into_iter().flatten().collect());
+    }
     let position = aliases::row_id_position(&table.resolved, &table.layout);
     let Some(position) = position.filter(|_| rows.num_rows() > 0) else {
         return Ok(Vec::new());

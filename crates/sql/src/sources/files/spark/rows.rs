@@ -42,6 +42,8 @@ struct FileReader {
     rows: RowBuilder,
     /// One entry for each row in `rows`.
     rescued: Vec<Members>,
+    /// The number of rows in earlier batches.
+    taken: u64,
     /// The name and the column of each CSV cell. None before the first record.
     layout: Option<Vec<(String, Option<usize>)>>,
     /// The columns that the file's directories fill, with their values.
@@ -60,6 +62,7 @@ pub(in crate::sources::files) fn read(
         is_csv: files.is_csv(file),
         rows: RowBuilder::new(reader.fields.clone(), files.formats.clone()),
         rescued: Vec::new(),
+        taken: 0,
         layout: None,
         partitions: Vec::new(),
     };
@@ -68,7 +71,7 @@ pub(in crate::sources::files) fn read(
         move |(mut reader, chunks)| async move {
             // Reading never waits, so this is where a deadline can end it.
             tokio::task::yield_now().await;
-            let mut chunks = chunks.map_or_else(|| reader.files.open(file), Ok)?;
+            let mut chunks = chunks.map_or_else(|| reader.open(), Ok)?;
             let batches = chunks
                 .next()
                 .map(|chunk| reader.batches(&chunk?))
@@ -85,12 +88,36 @@ pub(in crate::sources::files) fn read(
 }
 
 impl FileReader {
-    fn batches(&mut self, chunk: &Chunk) -> Result<Vec<RecordBatch>> {
+    /// Opens the records that a pipeline has not applied yet. The first record of a CSV file still determines its layout.
+    fn open(&mut self) -> Result<Chunks> {
+        let decoder = self.files.decoder.clone();
+        let file = &decoder.files.selected[self.file];
+        if self.is_csv
+            && file.admission.applied_bytes > 0
+            && let Some(chunk) = decoder.open(file)?.next().transpose()?
+        {
+            self.note_partitions(&chunk);
+            chunk.visit_text(|line, record| {
+                self.layout = record
+                    .ok()
+                    .filter(|cells| !is_blank(cells))
+                    .map(|cells| self.layout_of(line, cells));
+                Ok(self.layout.is_none())
+            })?;
+        }
+        decoder.open_rest(file)
+    }
+
+    fn note_partitions(&mut self, chunk: &Chunk) {
         let options = &self.files.options;
         let partitions = chunk
             .partitions()
             .filter_map(|(name, value)| Some((options.position(name)?, value.map(str::to_owned))));
         self.partitions = partitions.collect();
+    }
+
+    fn batches(&mut self, chunk: &Chunk) -> Result<Vec<RecordBatch>> {
+        self.note_partitions(chunk);
         let mut batches = Vec::new();
         chunk.visit_text(|line, record| {
             match record {
@@ -113,8 +140,10 @@ impl FileReader {
     fn take_batch(&mut self) -> Result<RecordBatch> {
         let columns = self.rows.take_columns().map_err(from_datafusion)?;
         let rescued = std::mem::take(&mut self.rescued);
+        let records = self.taken..self.taken + rescued.len() as u64;
+        self.taken = records.end;
         self.reader
-            .with_added_columns(self.file, columns, rescued.len(), rescued)
+            .with_added_columns(self.file, columns, records, rescued)
     }
 
     fn add(&mut self, line: u64, cells: &[Option<&str>]) -> Result<()> {
