@@ -59,12 +59,23 @@ def test_a_day_that_was_loaded_as_a_plain_batch_is_recognized(lake, cli, day):
     assert (load(day)["repeated"], lake.read("t").num_rows) == (True, 1)
 
 
-def test_a_changed_file_of_an_append_table_is_not_retried(lake, cli, day, sdk):
+def test_a_grown_file_is_continued_and_a_corrected_one_is_not_retried(lake, cli, day, sdk):
     cli.write("day/a.jsonl", [{"n": 1}])
     load(day)
     cli.write("day/a.jsonl", [{"n": 1}, {"n": 2}])
-    with pytest.raises(sdk.AirflowFailException, match="(?s)BATCH_CONTENT_MISMATCH.*hint"):
+    assert load(day)["inserted"] == 1
+    cli.write("day/a.jsonl", [{"n": 3}, {"n": 2}])
+    with pytest.raises(sdk.AirflowFailException, match="(?s)TABLE_WOULD_DIFFER.*CHANGED_FILE"):
         load(day)
+    assert sorted(lake.read("t")["n"].to_pylist()) == [1, 2]
+
+
+def test_a_day_that_is_deleted_before_each_load_is_loaded_once(lake, cli, day):
+    cli.write("day/a.jsonl", [{"n": 1}])
+    for _ in range(3):
+        lake.sql("DELETE FROM t WHERE n = 1")
+        assert [load(day, force=True)["repeated"] for _ in range(2)] == [False, True]
+        assert lake.read("t").num_rows == 1
 
 
 def test_a_day_without_files_is_skipped_or_retried(lake, cli, day, sdk):

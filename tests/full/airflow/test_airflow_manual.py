@@ -1,15 +1,15 @@
-"""The manual's DAG runs twice in a row, and again for a late file. This runs in every supported release of Airflow."""
+"""The manual's DAG runs on its schedule, and is cleared after each kind of change, in every supported Airflow."""
 
 import json
 import subprocess
-from datetime import date
+from datetime import UTC, datetime, timedelta
 
 import pytest
 import tidegate
 from airflow_rig import IS_AIRFLOW_2, running_airflow
 from docs.transcript import BLOCK
 
-DAY = "2026-03-01"
+DAY = datetime.now(UTC).date() - timedelta(days=1)
 
 
 @pytest.mark.timeout(1800)
@@ -21,27 +21,35 @@ def test_the_documented_dag_can_be_cleared(request, repo, serve, cli, tmp_path, 
     monkeypatch.setenv("AIRFLOW_HOME", str(tmp_path / "airflow"))
     monkeypatch.setenv("AIRFLOW_CONN_TIDEGATE_DEFAULT", json.dumps({"conn_type": "tidegate", "host": node.endpoint}))
 
-    def tasks_after(*command, run="run_id = 'day'"):
+    def tasks_after(*command):
         subprocess.run(["airflow", *command], check=True)
-        eventually(lambda: airflow(f"SELECT 1 FROM dag_run WHERE {run} AND state IN ('success', 'failed')"), 500)
-        last_tries = f"SELECT state, max(try_number) FROM task_instance WHERE {run} GROUP BY task_id"
-        return airflow(f"SELECT state, count(*) FROM ({last_tries}) GROUP BY state")
+        eventually(lambda: airflow("SELECT 1 FROM dag_run WHERE state IN ('success', 'failed')"), 500)
+        last_tries = "SELECT state, max(try_number) FROM task_instance GROUP BY task_id"
+        return dict(airflow(f"SELECT state, count(*) FROM ({last_tries}) GROUP BY state"))
 
-    def tables():
-        return lake.describe("sales").version, lake.read("daily_sales").to_pylist()
+    def land(name, key, amount):
+        cli.write(f"{DAY}/{name}", [{"id": key, "seq": 1, "day": str(DAY), "amount": amount}])
+
+    def assert_total(total, *command):
+        assert tasks_after(*command) == {"success": 5}
+        assert lake.read("daily_sales").to_pylist() == [{"day": DAY, "total": total}]
 
     with tidegate.connect(node.endpoint) as lake, running_airflow(request, dag_file) as airflow:
         lake.sql(files["model.sql"])
-        # Today has no files.
-        assert tasks_after("dags", "unpause", "sales", run="run_id LIKE 'scheduled%'") == [("skipped", 5)]
+        clear = "tasks", "clear", "sales", "--yes"
+        land("a.jsonl", 1, 30)
+        for command in ("dags", "unpause", "sales"), clear:
+            assert_total(30, *command)
+            assert lake.describe("sales").version == 1
 
-        cli.write(f"{DAY}/a.jsonl", [{"id": 1, "seq": 1, "day": DAY, "amount": 30}])
-        trigger = "dags", "trigger", "sales", "--run-id", "day", "-e" if IS_AIRFLOW_2 else "-l", DAY
-        clear = "tasks", "clear", "sales", "--yes", "--start-date", DAY, "--end-date", DAY
-        for command in (trigger, clear):
-            assert tasks_after(*command) == [("success", 5)]
-            assert tables() == (1, [{"day": date(2026, 3, 1), "total": 30}])
+        land("b.jsonl", 2, 12)
+        assert_total(42, *clear)
+        land("a.jsonl", 1, 3)
+        assert_total(15, *clear)
 
-        cli.write(f"{DAY}/b.jsonl", [{"id": 2, "seq": 1, "day": DAY, "amount": 12}])
-        assert tasks_after(*clear) == [("success", 5)]
-        assert tables() == (2, [{"day": date(2026, 3, 1), "total": 42}])
+        lake.sql("DELETE FROM sales WHERE day = ?", [DAY])
+        assert tasks_after(*clear)["failed"] == 1
+        [stop] = node.json("table", "describe", "sales")["stops"]
+        assert "submit the batch with --force" in stop["hint"]
+        node.apply("sales", tmp_path / str(DAY), "--force")
+        assert_total(15, *clear)

@@ -44,13 +44,17 @@ def attempt(lake, monkeypatch):
     from tidegate.airflow import _task_ids
 
     @contextmanager
-    def enter(try_number, max_tries=3, start=START, task_id="t", reschedule=False, **more):
+    def enter(try_number, max_tries=3, start=START, task_id="t", reschedule=False, xcom=None, **more):
         ids = {"dag_id": "d", "task_id": task_id, "run_id": "r", "map_index": -1}
         context = {
             "ti": SimpleNamespace(**ids, try_number=try_number, max_tries=max_tries),
             "task": SimpleNamespace(reschedule=reschedule),
             "dag_run": SimpleNamespace(start_date=start),
         }
+        if xcom is not None:
+            context["task"].deferrable = True
+            context["ti"].xcom_push = lambda key, value: xcom.update({key: value})
+            context["ti"].xcom_pull = lambda key, **_: xcom.get(key)
         with monkeypatch.context() as patch:
             patch.setattr(_task_ids, "get_current_context", lambda: context | more)
             patch.setattr(_task_ids, "_write_numbers", {})
@@ -61,6 +65,15 @@ def attempt(lake, monkeypatch):
 
 def numbers(lake, table="t"):
     return sorted(lake.read(table)["n"].to_pylist())
+
+
+def test_a_task_that_resumes_continues_the_numbers_of_its_writes(hook, attempt, lake):
+    xcom = {}
+    for try_number in 1, 2:
+        for _page in range(2):
+            with attempt(try_number, xcom=xcom):
+                hook().run("INSERT INTO t VALUES (1)")
+    assert numbers(lake) == [1, 1]
 
 
 def test_a_retry_repeats_no_write_although_its_queries_differ(hook, attempt, lake):

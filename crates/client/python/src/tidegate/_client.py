@@ -144,16 +144,19 @@ class Client:
         snapshot_position: SnapshotVersion | Mapping[str, Any] | None = None,
         snapshot_scope: str | None = None,
         new_files: bool = False,
+        force: bool = False,
         dry_run: bool = False,
     ) -> BatchResult:
         """Applies change events as one table version, exactly once, and returns the counts and watermark.
 
         `data` is one or more paths or URLs, a pandas or Polars frame, an Arrow stream, an iterable of frames, or a
         list of dicts. Without `batch_id`, the id is derived from the content. With `new_files`, repeating a
-        `batch_id` applies the files that are new under that id, and changed ones if the table has keys and a sequence.
+        `batch_id` applies the files that are new or have changed. With `force`, files whose rows were deleted are
+        loaded again.
         """
         snapshot = _snapshot(snapshot_version, snapshot_position, snapshot_scope)
-        options = _present(batch_id=batch_id, format=format, snapshot=snapshot, new_files=new_files or None)
+        flags = {"new_files": new_files or None, "force": force or None}
+        options = _present(batch_id=batch_id, format=format, snapshot=snapshot, **flags)
         batch = self._submit(table, data, {**options, "dry_run": dry_run}, wait=True)
         if batch.result is None:
             hint = "repeat the call to keep waiting; the batch is applied once"
@@ -171,13 +174,15 @@ class Client:
         format: str | None = None,
         snapshot_version: SnapshotVersion | None = None,
         new_files: bool = False,
+        force: bool = False,
     ) -> Batch:
         """Like `apply`, but returns once the batch is accepted. Follow it by its `job_id`.
 
         An upload is lost if its node dies, and `job` then returns None.
         """
         snapshot = _snapshot(snapshot_version, None)
-        options = _present(batch_id=batch_id, format=format, snapshot=snapshot, new_files=new_files or None)
+        flags = {"new_files": new_files or None, "force": force or None}
+        options = _present(batch_id=batch_id, format=format, snapshot=snapshot, **flags)
         return self._submit(table, data, options, wait=False)
 
     def batch(self, table: str, batch_id: str) -> Batch | None:

@@ -39,7 +39,18 @@ _MESSAGE_BYTES = 1 << 20
 _TEMPORARY = re.compile(r"\.(tmp|temp|part|partial|filepart|inprogress|crdownload|_copying_)$", re.IGNORECASE)
 _COMPRESSED = (".gz", ".gzip", ".zst", ".zstd")
 _FILE_SCHEMA = pa.schema(
-    [("file", pa.string()), ("chunk", pa.binary()), ("file_number", pa.int64()), ("partitions", pa.string())]
+    [
+        ("file", pa.string()),
+        ("chunk", pa.binary()),
+        ("file_number", pa.int64()),
+        ("partitions", pa.string()),
+        ("trace", pa.string()),
+    ]
+)
+# A number, or a name with a year and a month. The nodes apply the same rule to the paths that they read.
+_YEAR, _MONTH = "(19|20)[0-9]{2}", "(0?[1-9]|1[0-2])"
+_DATED = re.compile(
+    rf"^[0-9][-0-9_.:]*$|(?<![0-9])({_YEAR}(0[1-9]|1[0-2])|({_YEAR}[^0-9]{_MONTH}|[0-9]{{1,2}}[^0-9]{_YEAR})(?![0-9]))"
 )
 
 
@@ -84,34 +95,46 @@ def has_files(source: str) -> bool:
 
 
 def of_files(paths: Sequence[str], scratch: Path, is_snapshot: bool) -> Upload:
-    files: list[tuple[str, Path, os.stat_result]] = []
+    files: list[tuple[str, Path, str, os.stat_result]] = []
     for name, path in chain.from_iterable(_expand(source, is_snapshot) for source in paths):
+        trace = _trace(path) if path.is_file() else ""
         if not path.is_file():
             # A pipe can be read only once.
             with path.open("rb") as pipe, (path := scratch / f"pipe-{len(files)}").open("wb") as copy:
                 shutil.copyfileobj(pipe, copy)
-        files.append((name, path, path.stat()))
+        files.append((name, path, trace, path.stat()))
 
     def offsets(stat: os.stat_result) -> range:
         return range(0, max(stat.st_size, 1), _MESSAGE_BYTES)
 
     def chunks() -> Iterator[pa.RecordBatch]:
-        for number, (name, path, stat) in enumerate(files):
-            partitions = _partitions_above(name, path)
+        for number, (name, path, trace, stat) in enumerate(files):
+            partitions = _directories_above(name, path)
             with path.open("rb") as file:
                 for _ in offsets(stat):
                     chunk, now = file.read(_MESSAGE_BYTES), os.fstat(file.fileno())
                     if (now.st_size, now.st_mtime_ns) != (stat.st_size, stat.st_mtime_ns):
                         raise OSError(f"{path} changed during the upload")
-                    yield pa.record_batch([[name], [chunk], [number], [partitions]], schema=_FILE_SCHEMA)
+                    yield pa.record_batch([[name], [chunk], [number], [partitions], [trace]], schema=_FILE_SCHEMA)
 
     return Upload("files", _FILE_SCHEMA, sum(len(offsets(stat)) for *_, stat in files), chunks)
 
 
-def _partitions_above(name: str, path: Path) -> str:
-    """The `column=value` directories above a file's name. The rest of its path is not sent."""
+def _trace(path: Path) -> str:
+    """Hashes of a file's path, and of what a rename keeps. A file with more links may still have its old name."""
+
+    def digest(value: bytes) -> str:
+        return hashlib.blake2b(value, digest_size=8).hexdigest()
+
+    stat = path.stat()
+    identity = digest(f"{stat.st_ino} {stat.st_mtime_ns}".encode()) if stat.st_nlink == 1 else "0"
+    return f"{digest(os.fsencode(path.absolute()))}-{identity}"
+
+
+def _directories_above(name: str, path: Path) -> str:
+    """The `column=value` and dated directories above a file's name. The rest of its path is not sent."""
     above = reversed(path.parts[: -len(name.split("/"))])
-    directories = [part for part in takewhile(lambda part: part != "..", above) if "=" in part]
+    directories = [part for part in takewhile(lambda part: part != "..", above) if "=" in part or _DATED.search(part)]
     return "/".join(reversed(directories))
 
 

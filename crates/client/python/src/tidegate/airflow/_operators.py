@@ -90,8 +90,9 @@ class TidegateApplyOperator(_JobFollower):
     """Applies files to a table, and pushes the batch result to XCom.
 
     URLs in `sources` are read by the cluster, and local paths are uploaded. A retry or a rerun applies only the files
-    that the task instance has not applied. `skip_if_missing` skips the task if its one source has no files. With
-    `deferrable`, the task releases its worker slot if the batch is still running after `defer_after` seconds.
+    that the table lacks, and with `force` also those whose rows were deleted. `skip_if_missing` skips the task if its
+    one source has no files. With `deferrable`, the task releases its worker slot if the batch is still running after
+    `defer_after` seconds.
     """
 
     template_fields: Sequence[str] = ("table", "sources", "batch_id", "snapshot_version", "conn_id")
@@ -105,6 +106,7 @@ class TidegateApplyOperator(_JobFollower):
         format: str | None = None,
         snapshot_version: int | str | None = None,
         skip_if_missing: bool = False,
+        force: bool = False,
         conn_id: str = "tidegate_default",
         deferrable: bool = True,
         defer_after: float = 10,
@@ -120,11 +122,13 @@ class TidegateApplyOperator(_JobFollower):
         self.format = format
         self.snapshot_version = snapshot_version
         self.skip_if_missing = skip_if_missing
+        self.force = force
 
     def execute(self, context: Mapping[str, Any]) -> dict[str, Any]:
         # Every attempt has the same id, so a retry gets the running or committed batch of an earlier one.
         batch_id = str(self.batch_id or task_batch_id(context))
         options: dict[str, Any] = {"format": self.format, "snapshot_version": self.snapshot_version}
+        options["force"] = self.force
         new_files = self.snapshot_version is None and bool(self._paths())
 
         with self._skipping_if_missing(), self._connect() as connection:

@@ -26,6 +26,8 @@ _QUERY_OR_SETTING = re.compile(
 # These can follow `WITH`.
 _DML = re.compile(r"\b(INSERT|MERGE|UPDATE|DELETE)\b", re.IGNORECASE)
 
+_WRITES_KEY = "tidegate_writes"
+
 # All hooks and connections of a try share its numbers. The key is the task's part of the id, and the try.
 _write_numbers: dict[tuple[str, int], Iterator[int]] = {}
 
@@ -52,8 +54,21 @@ def next_retry_id(script: str) -> str | None:
     parts = [*_instance(context), str(task.max_tries), _run_start(context), str(getattr(task, "region_id", ""))]
     prefix = _short_id(parts, _RETRY_NAME_BYTES).replace("#", "_")
 
-    numbers = _write_numbers.setdefault((prefix, task.try_number), itertools.count(1))
-    return f"{prefix}#{next(numbers)}"
+    # A task that defers resumes in a new process with the same try, so its numbers continue from XCom.
+    may_resume = getattr(context["task"], "deferrable", False)
+    key = prefix, task.try_number
+    if key not in _write_numbers:
+        _write_numbers.setdefault(key, itertools.count(1 + (_earlier_writes(task, key) if may_resume else 0)))
+    number = next(_write_numbers[key])
+    if may_resume:
+        task.xcom_push(key=_WRITES_KEY, value=[*key, number])
+    return f"{prefix}#{number}"
+
+
+def _earlier_writes(task: Any, key: tuple[str, int]) -> int:
+    index = -1 if task.map_index is None else task.map_index
+    *stored_key, number = task.xcom_pull(task_ids=task.task_id, key=_WRITES_KEY, map_indexes=index) or [0]
+    return int(number) if tuple(stored_key) == key else 0
 
 
 def may_write(script: str) -> bool:
