@@ -527,6 +527,89 @@ class HalfAnExport(Cause):
         self.complete()
 
 
+class LateExport(Cause):
+    name, sites = "LATE_HISTORY", ("landed",)
+    spec, columns = {"keys": ["id"], "mode": "snapshot", "stored_as_scd_type": 2}, ("v",)
+
+    def start(self):
+        super().start()
+        self.export(30)
+        self.site.commit()
+
+    def export(self, day):
+        self.source[day] = f"day {day}"
+        self.site.send(f"id,v\n1,day {day}\n", f"2026-03-{day:02}/a.csv")
+
+    def expected(self):
+        return sorted(((value,) for value in self.source.values()), key=repr)
+
+    def provoke(self):
+        self.export(self.next())
+
+    def follow(self, stop):
+        assert "load all exports into a new table" in stop["hint"]
+        self.site.use_new_table()
+
+
+class AppendedFiles(Cause):
+    spec = {"mode": "append"}
+
+    def send(self, name, keys):
+        self.source |= {key: f"v{key}" for key in keys}
+        self.site.send("id,v\n" + "".join(f"{key},{self.source[key]}\n" for key in keys), name)
+
+    def load(self):
+        """Loads a file with four new keys, and returns its name and those."""
+        first = self.next()
+        name, keys = f"{first}.csv", range(first, first + 4)
+        self.send(name, keys)
+        self.site.commit()
+        return name, keys
+
+    def delete(self):
+        self.site.cli.run("sql", f"DELETE FROM t WHERE id >= {self.position}")
+
+
+class CorrectedLine(AppendedFiles):
+    name = "CHANGED_FILE"
+
+    def provoke(self):
+        name, keys = self.load()
+        del self.source[keys[0]]
+        self.send(name, [keys[0] + 9, *keys[1:]])
+
+    def follow(self, stop):
+        assert "to apply it whole, first delete its earlier rows" in stop["hint"]
+        self.delete()
+        self.site.run(stop["remedy"]["command"])
+
+
+class DeletedDay(AppendedFiles):
+    name, sites = "FILE_ROWS_DELETED", ("applied", "node")
+
+    def provoke(self):
+        self.load()
+        self.delete()
+
+    def follow(self, stop):
+        assert "to load it again, submit the batch with --force" in stop["hint"]
+        self.site.cli.apply("t", self.site.file, *self.site.options, "--force")
+
+
+class DayExportedAgain(DeletedDay):
+    name = "REPEATED_EXPORT"
+
+    def provoke(self):
+        self.site.options = ["--batch-id", f"day-{self.position}", "--new-files"]
+        name, keys = self.load()
+        self.send(f"again-{name}", keys[::-1])
+
+    def follow(self, stop):
+        assert "delete the earlier rows and submit the batch again with --force" in stop["hint"]
+        self.delete()
+        self.site.cli.apply("t", self.site.file, *self.site.options, "--force")
+
+
 class DroppedNestedField(Cause):
     name, sites, spec = "STALE_VALUES", ("delta",), {"keys": ["id"], "mode": "insert_only"}
 

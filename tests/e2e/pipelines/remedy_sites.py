@@ -51,6 +51,8 @@ class Site:
 class AppliedSite(Site):
     """Each file is a batch of `apply`."""
 
+    options = ()
+
     def start(self, spec):
         self.spec = spec
         self.cli.create({"name": self.table} | spec)
@@ -61,7 +63,7 @@ class AppliedSite(Site):
         self.file = self.cli.write(f"in/t/{name or self.file_name(content)}", content)
 
     def attempt(self):
-        return self.cli.run("apply", self.table, self.file, code=None)
+        return self.cli.run("apply", self.table, self.file, *self.options, code=None)
 
     def configure(self, **settings):
         self.spec = merged(self.spec, settings)
