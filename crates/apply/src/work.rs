@@ -88,6 +88,8 @@ impl FileStamp {
 pub struct FileAdmission {
     /// The uncompressed bytes at its start whose records were applied before, and are left out.
     pub applied_bytes: u64,
+    /// If not 0, only so many uncompressed bytes are read.
+    pub bytes_max: u64,
     /// Tells its records from those of other files with its name, in an append table (R-K7).
     pub tag: Option<u64>,
     /// Whether an earlier version had its tag. If it contains all stored rows of that version, it adds only the others.
@@ -96,6 +98,8 @@ pub struct FileAdmission {
     pub is_revision: bool,
     /// Whether it may repeat records of another file, so that erased records are recognized by their values.
     pub is_repeat: bool,
+    /// Whether it certainly does, so that the values by which an erasure selected them suffice. A query may add a load time.
+    pub is_reload: bool,
     /// Its place among the files of a query's input.
     pub number: u32,
 }

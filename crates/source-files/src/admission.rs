@@ -11,8 +11,9 @@ use tidegate_change::stop::BatchOwner;
 use tidegate_change::{Code, Error, Result, Warning, WarningCode};
 use tidegate_decode::{FileProfile, uncompressed_name};
 use tidegate_engine::StopNotes;
+use tidegate_engine::embedded::ledger_keys;
 use tidegate_engine::files::{
-    FileEntry, FileLedger, FileSighting, FileStanding, FileVerdict, LedgerAddition, LedgerKeys,
+    FileEntry, FileLedger, FileSighting, FileStanding, FileVerdict, LedgerAddition,
 };
 use tidegate_stream::host::blocking;
 use tidegate_stream::session::Delivery;
@@ -84,18 +85,15 @@ impl FileReader<'_> {
         let host = self.session.host.clone();
         let tables = host.sink.tables();
         let (snapshot, spec) = host.sink.latest(table).await?;
-        let keys = LedgerKeys::of(&snapshot, &LedgerKeys::secrets(tables, table).await?)?;
+        let keys = ledger_keys(tables, table, &snapshot).await?;
         let known = related_entries(self.loaded_ledger(table)?, &files)?;
         let order = known.iter().map(|entry| entry.order).max().unwrap_or(0) + 1;
         let ledger = FileLedger::new(keys.clone(), &spec, 0, known);
 
         let is_direct = self.session.transform_of(table).is_none();
+        let sight = |planned: &PlannedFile| sighting(&planned.source, &planned.file);
         let sources = Vec::from_iter(files.iter().map(|planned| planned.file.clone()));
-        let mut sightings = Vec::from_iter(
-            files
-                .iter()
-                .map(|planned| sighting(&planned.source, &planned.file)),
-        );
+        let mut sightings = Vec::from_iter(files.iter().map(sight));
         let workers = is_direct.then_some((&*tables.options.workers, table));
         Box::pin(ledger.read_unknown(&sources, &mut sightings, workers)).await?;
         let standings = ledger.recognize(&sightings);
@@ -115,8 +113,9 @@ impl FileReader<'_> {
                 || accepted.contains(WarningCode::ChangedFile.as_str(), &file.name);
             let overlap = ledger.overlap(standing, (file, sighting)).await?;
             let mut verdict = ledger.decide(sighting, standing, overlap, is_accepted);
-            if is_accepted && overwrites.is_none() && ledger.doubles(overlap) {
-                delivery.view_counts.warn(changed_file(&file.name));
+            let caveat = ledger.caveat(&file.name, overlap, is_accepted);
+            if let (Some(warning), None) = (caveat, overwrites) {
+                delivery.view_counts.warn(warning);
             }
             let is_listed = self
                 .loaded_ledger(table)?
@@ -170,6 +169,7 @@ impl FileReader<'_> {
         delivery.view_counts.extend_commit(LedgerAddition {
             keys,
             entries: Vec::new(),
+            seen: snapshot.version,
             relies_on: None,
         });
         Ok(entries)

@@ -91,6 +91,8 @@ async fn read(host: &Host, file: &Landed) -> Result<Ending> {
 
 fn classify(head: &[u8], tail: &[u8]) -> Ending {
     let last = tail.rsplit(is_line_break).next().unwrap_or_default();
+    // In UTF-16, a zero follows the line break.
+    let last = last.strip_prefix(b"\0").unwrap_or(last);
     let is_truncated = if head.starts_with(b"PAR1") {
         tail.len() < 12 || !tail.ends_with(b"PAR1")
     } else if head.starts_with(b"{") {

@@ -44,7 +44,7 @@ def test_every_split_gives_the_last_state_of_the_source(cli, kind):
     steps = [[(event[0], event[1:] or None) for event in history.split()] for history in histories]
     parts = [[row(key, *own[step]) for key, own in enumerate(steps) if step < len(own)] for step in range(3)]
     for table, batches in dict(whole=[sum(parts, [])], split=parts).items():
-        cli.create(FLAT | kind | dict(name=table))
+        cli.create(FLAT | kind | dict(name=table, tied_deletes="old_image"))
         codes = {code for batch in batches for code in warnings(cli.apply(table, batch))}
         assert (current(cli, table), codes) == ({0: "closed", 3: "new", 4: "b", 5: "a", 6: "b", 7: "a"}, {"TIES"})
     assert cli.rows("whole") == cli.rows("split")

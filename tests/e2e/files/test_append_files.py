@@ -21,23 +21,30 @@ def deliver(cli, *files):
 @pytest.mark.core
 def test_only_equal_or_extended_files_are_redeliveries(any_cli):
     any_cli.create(SPEC)
-    files = [[1, 2], [1, 3], [1, 2, 4, 9], [1, 3, 4], [1, 2, 5, 9], [1]]
-    assert [deliver(any_cli, file) for file in files] == [2, 2, 2, 1, 2, 1]
-    assert deliver(any_cli, *files) == 0
+    files = [[1, 2], [1, 3], [1, 2, 4, 9], [1]]
+    assert [deliver(any_cli, file) for file in files] == [2, 2, 2, 1]
+    assert [deliver(any_cli, file) for file in files] == [0, 0, 0, 0]
 
 
-def test_files_of_one_batch_are_compared(cli):
+def test_files_of_one_name_in_dated_directories_are_different(cli):
     cli.create(SPEC)
-    assert deliver(cli, [1, 2, 4], [1, 3], [1, 2], [1, 3]) == 5
-    assert deliver(cli, [1, 3]) == 0
+    assert [deliver(cli, [1, 2, 4], [1, 3], [1, 2], [1, 3]) for _ in range(2)] == [9, 0]
 
 
-def test_rejected_records_can_be_replayed_or_corrected(cli):
+def test_a_rejected_record_can_be_corrected(cli):
+    cli.create(SPEC)
+    assert [deliver(cli, [1, 2, third, 4]) for third in ("x", 3)] == [3, 1]
+
+
+def test_a_correction_does_not_double_a_replayed_record(cli):
     cli.create(SPEC)
     assert deliver(cli, [1, 2**40, "x", 4]) == 2
     cli.run("table", "alter", "t", "-f", "-", stdin=json.dumps(SPEC).replace("integer", "long"))
     cli.run("rejects", "replay", "t")
-    assert deliver(cli, [1, 2**40, 3, 4]) == 1
+    corrected = cli.write("0/part-0.jsonl", [{"n": n} for n in (1, 2**40, 3, 4)])
+    assert "CHANGED_FILE" in cli.fails("apply", "t", corrected)
+    cli.run("sql", "DELETE FROM t WHERE n > 0")
+    cli.apply("t", corrected)
     assert [row["n"] for row in cli.rows("t")] == [1, 2**40, 3, 4]
 
 
@@ -60,9 +67,9 @@ def test_a_file_must_match_some_column(cli):
         assert "matches a column" in cli.fails("apply", "t", path)
 
 
-def test_a_corrected_file_warns_and_an_unrelated_or_extended_one_does_not(cli):
+def test_a_file_with_a_few_earlier_records_warns_and_an_unrelated_or_extended_one_does_not(cli):
     cli.create(SPEC)
-    for files, expected in [([[1, 2, 3], [1, 2, 3, 4], [7, 8], [1, 2, 3]], []), ([[0, 1, 2, 3]], ["FILE_NAME_REUSED"])]:
+    for files, expected in [([[1, 2, 3], [1, 2, 3, 4], [7, 8, 9]], []), ([[0, 7]], ["FILE_NAME_REUSED"])]:
         for file in files:
             deliver(cli, file)
         assert [own["code"] for own in cli.json("table", "describe", "t")["warnings"]] == expected

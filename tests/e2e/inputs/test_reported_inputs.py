@@ -7,7 +7,7 @@ the version. `note.md` gives the origin of the case. `expected.json` holds the f
 - `warnings`: the codes of all warnings. Without it, there must be none;
 - `error`: the `code` with which the last batch fails, and the `text` of its cause or remedy.
 
-A case without a spec names its `table`. Its steps are SQL files, or directories that land for its `pipeline.yaml`.
+A case without a spec names its `table`. Its steps are SQL files or directories that land, also for a `pipeline.yaml`.
 Its `error` is that of the last SQL file. Without `rows`, the table must not exist.
 """
 
@@ -103,6 +103,7 @@ def test_statements_or_a_pipeline_give_the_expected_table(case, cli, other_reade
             cli.run("sql", "-f", step)
         else:
             shutil.copytree(step, cli.cwd / "landing", dirs_exist_ok=True)
+        if step.is_dir() and (case / "pipeline.yaml").exists():
             cli.run("pipeline", "run", "-f", shutil.copy(case / "pipeline.yaml", cli.cwd), "--once")
     if "rows" not in expected:
         assert "TABLE_NOT_FOUND" in cli.fails("read", expected["table"], code=None)

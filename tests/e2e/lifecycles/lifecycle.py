@@ -244,9 +244,12 @@ class Lifecycle:
         self.delete_rows([file])
         file.is_removable, file.is_abandoned = False, True
         if self.path.is_apply:
+            is_forced = self.dice.random() < 0.6
+            if is_forced and self.dice.random() < 0.5:
+                self.grow(file)
             hint = self.stop(file.day, "FILE_ROWS_DELETED")
             assert "with --force" in hint
-            if self.dice.random() < 0.5:
+            if is_forced:
                 return self.force(file.day)
             self.cli.run(*quoted_command(hint))
         return self.load(file.day)

@@ -48,12 +48,13 @@ def test_a_batch_is_recognized_without_its_plain_digest(cli, hiding: dict) -> No
         cli.create({"name": name} | TABLE | settings)
         assert [cli.apply(name, file)["version"] for _ in range(2)] == [1, 1]
     assert digests(cli, "clear") and not digests(cli, "clear") & digests(cli, "t")
-    assert cli.apply("t", file, "--batch-id", "b")["version"] == 2
+    named = cli.write("named.jsonl", [person(1)])
+    assert cli.apply("t", named, "--batch-id", "b")["version"] == 2
     assert cli.apply("t", [person(1)], "--batch-id", "b")["version"] == 2
     other = cli.write("other/one.jsonl", [person(1, email="other")])
     assert "BATCH_CONTENT_MISMATCH" in cli.fails("apply", "t", other, "--batch-id", "b", code=None)
     lose_data_directory(cli)
-    results = [cli.apply("t", file, *flags) for flags in [["--batch-id", "b"], []]]
+    results = [cli.apply("t", named, "--batch-id", "b"), cli.apply("t", file)]
     expected = [(2, False), (1, False)] if "mask_secret" in hiding else [(2, True), (3, True)]
     assert [(result["version"], "REPLAY_MISMATCH" in codes(result)) for result in results] == expected
     other = cli.write("two.jsonl", [person(2)])

@@ -192,7 +192,7 @@ fn an_adopted_copy_goes_on_where_the_original_stood() -> Result<()> {
         let result = tidegate.apply("clicks", "grown", &[grown, clicks("b.jsonl", 100..103)])?;
         let count = |of: &str| result.get(of).and_then(Value::as_u64);
         ensure!(count("inserted") == Some(2), "{result}");
-        ensure!(count("duplicates") == Some(15), "{result}");
+        ensure!(count("events") == Some(2), "{result}");
         let in_order: Vec<i64> = (0..14).chain(100..103).collect();
         ensure!(numbers(tidegate)? == in_order, "not in the order of places");
     }

@@ -143,14 +143,18 @@ fn open_source(
     if let SourceInput::Rows(rows) = &source.source.input {
         return open_rows(plan, &source.source.name, rows);
     }
-    let chunks = open_part(plan, named_input(source)?, source.part, directory.path())?;
-    let applied_bytes = source.source.admission.applied_bytes;
-    if applied_bytes == 0 {
-        return Ok(chunks);
+    let start = |bytes| {
+        let mut named = named_input(source)?;
+        if bytes > 0 {
+            named.input = named.input.start(bytes)?;
+        }
+        open_part(plan, named, source.part, directory.path())
+    };
+    let admission = source.source.admission;
+    match admission.applied_bytes {
+        0 => start(admission.bytes_max),
+        applied => start(admission.bytes_max)?.after(start(applied)?),
     }
-    let mut applied = named_input(source)?;
-    applied.input = applied.input.start(applied_bytes)?;
-    chunks.after(open_part(plan, applied, None, directory.path())?)
 }
 
 /// Opens a source, which downloads it if it is an object.
@@ -279,7 +283,7 @@ impl Classifying {
                 &EventSource {
                     number: chunk.source,
                     untagged,
-                    is_repeat: chunk.admission.is_repeat,
+                    admission: chunk.admission,
                 },
                 part,
                 (batch, classified),

@@ -7,7 +7,7 @@ use std::io::{self, BufRead, BufReader, Read};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use tidegate_change::{Error, Result};
-use xxhash_rust::xxh3::{Xxh3, xxh3_64};
+use xxhash_rust::xxh3::{Xxh3, xxh3_64_with_seed};
 
 use super::{RECORD_BYTES_MAX, TextCutter};
 use crate::input::{Input, unreadable};
@@ -61,8 +61,11 @@ impl ContentHasher {
         while let Some(next) = bytes.first() {
             let offset = self.profile.bytes;
             if self.lengths.remove(&offset) {
-                let is_whole =
-                    self.is_avro || b"\n\r}".contains(&self.last_byte) || b"\n\r".contains(next);
+                let is_whole = self.is_avro
+                    || [self.last_byte, *next]
+                        .iter()
+                        .any(|byte| b"\n\r".contains(byte))
+                    || [self.last_byte, *next] == *b"}{";
                 let start = FileStart {
                     digest: self.hasher.digest128(),
                     whole_bytes: if is_whole { offset } else { self.line_start },
@@ -180,10 +183,20 @@ enum RawRecord<'a> {
 impl RawRecord<'_> {
     fn hash(&self) -> u64 {
         match self {
-            Self::Text(text) => xxh3_64(text),
+            Self::Text(text) => hash_of_words(text),
             Self::Hashed(hash) => *hash,
         }
     }
+}
+
+/// A hash that ignores quotes, spaces and delimiters, which change when another program saves the file.
+fn hash_of_words(text: &[u8]) -> u64 {
+    let is_in_word =
+        |byte: &u8| byte.is_ascii_alphanumeric() || !byte.is_ascii() || b"-.".contains(byte);
+    let words = text
+        .split(|byte| !is_in_word(byte))
+        .filter(|word| !word.is_empty());
+    words.fold(0, |hash, word| xxh3_64_with_seed(word, hash))
 }
 
 /// Visits the rows of Parquet, of which `rows_max` suffice; the values of JSON and Avro; or the lines of any other text
@@ -281,6 +294,7 @@ mod tests {
             ("a,b\n1,2", "\n3,4\n", 7),
             ("a,b\n1,2", "5\n", 4),
             ("{\"a\":1}", "{\"a\":2}", 7),
+            ("{\"a\":{}", "}", 0),
         ] {
             let earlier_profile = profile(earlier, &[]);
             let grown = profile(&format!("{earlier}{added}"), &[earlier_profile.bytes, 100]);
@@ -296,16 +310,21 @@ mod tests {
     }
 
     #[test]
-    fn samples_depend_on_neither_the_header_nor_the_line_breaks() {
+    fn samples_depend_on_neither_the_header_nor_the_syntax() {
         let samples = |text| profile(text, &[]).samples;
         assert_eq!(
             samples("a,b\n1,2\n3,4\n"),
-            [xxh3_64(b"1,2"), xxh3_64(b"3,4")]
+            [hash_of_words(b"1,2"), hash_of_words(b"3,4")]
         );
-        assert_eq!(samples("a,b\n1,2\n3,4\n"), samples("A,B\r\n1,2\r\n\r\n3,4"));
+        assert_eq!(
+            samples("a,b\n1,2\n3,4\n"),
+            samples("A;B\r\n\"1\";2\r\n\r\n3; 4")
+        );
+        assert_ne!(samples("a,b\n1,23\n"), samples("a,b\n12,3\n"));
+        assert_ne!(samples("a,b\n1,2\n"), samples("a,b\n1,-2\n"));
         assert_eq!(
             samples("{\"a\":1}\n{\"a\":2}\n"),
-            samples("[{\"a\":1},\n{\"a\":2}]")
+            samples("[{\"a\": 1},\n{\"a\":2}]")
         );
     }
 
@@ -314,7 +333,7 @@ mod tests {
         let text = String::from_iter((0..100_000).map(|number| format!("{number}\n")));
         let expected = (1..100_000).step_by(8_192);
         let expected =
-            Vec::from_iter(expected.map(|number| xxh3_64(number.to_string().as_bytes())));
+            Vec::from_iter(expected.map(|number| hash_of_words(number.to_string().as_bytes())));
         assert_eq!(profile(&text, &[]).samples, expected);
     }
 }

@@ -25,8 +25,12 @@ impl Chunks {
     /// # Errors
     /// Those of reading that start.
     pub fn after(mut self, mut applied: Self) -> Result<Self> {
-        applied.by_ref().try_for_each(|chunk| chunk.map(drop))?;
-        self.first_row = applied.row;
+        let last = applied
+            .by_ref()
+            .try_fold(None, |_, chunk| chunk.map(Some))?;
+        self.first_row = last
+            .and_then(|chunk| chunk.open_record())
+            .unwrap_or(applied.row);
         Ok(self)
     }
 
@@ -54,6 +58,16 @@ impl super::Cutter {
 }
 
 impl Chunk {
+    /// The number of a CSV record with a quote that is still open at the end. It was invalid, and may be complete now.
+    fn open_record(&self) -> Option<u64> {
+        let Content::Csv { header, bytes } = &self.content else {
+            return None;
+        };
+        let ended = [bytes, &b"\n"[..]].concat();
+        let extent = CsvRecords::extent(&ended, header.dialect, false);
+        (extent.bytes < bytes.len()).then_some(self.first_row + extent.records)
+    }
+
     /// Removes the first records. Only text grows at its end, so other content stays whole.
     fn skip(&mut self, records: u64, counts_blank_lines: bool) {
         let lines = match &mut self.content {
@@ -121,6 +135,10 @@ mod tests {
         assert_eq!(rest("f.csv", csv, "3,y\n"), [(2, Some(6))]);
         assert_eq!(rest("f.csv", "a,b\n", "3,y\n"), [(0, Some(2))]);
         assert_eq!(rest("f.csv", csv, "\n"), []);
+        assert_eq!(
+            rest("f.csv", "a,b\n1,x\n2,\"cut\nin\n", "two\"\n"),
+            [(1, Some(3))]
+        );
         let record = "{\"a\": \"1\"}";
         assert_eq!(
             rest("f.json", &format!("{record}\n\n"), record),

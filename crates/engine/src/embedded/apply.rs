@@ -20,7 +20,7 @@ use crate::embedded::TableEngine;
 use crate::embedded::entrance::BatchSubmitter;
 use crate::embedded::retry::lost_key_warning;
 use crate::embedded::rounds::{FileRound, have_ledger, sort_numbers_by_value};
-use crate::files::StoredLedger;
+use crate::files::{LedgerAddition, StoredLedger};
 use crate::input::DigestKeys;
 use crate::input::source::{SourceArgument, SourceSet};
 
@@ -99,6 +99,17 @@ pub struct Submission {
 }
 
 impl Submission {
+    /// A copy whose files last only as long as these.
+    pub(super) fn shared(&self) -> Self {
+        Self {
+            table: self.table.clone(),
+            sources: self.sources.shared(),
+            input_digest: self.input_digest,
+            offsets: self.offsets.clone(),
+            options: self.options.clone(),
+        }
+    }
+
     /// A batch of files.
     pub(crate) async fn of_files(
         table: &str,
@@ -123,6 +134,8 @@ pub struct IdentifiedBatch {
     pub request: BatchRequest,
     /// What its result must report about its identity.
     pub warning: Option<Warning>,
+    /// What was submitted, if a ledger has decided about it, and may have to decide again.
+    submitted: Option<Box<Submission>>,
     /// Holds what was spooled until the batch is done.
     _sources: SourceSet,
 }
@@ -181,7 +194,9 @@ impl TableEngine {
             check_options(&submission.options, &submission.offsets)?;
             let (sources, options) = (&submission.sources, &submission.options);
             if have_ledger(self, sources, options) && submission.offsets.is_empty() {
-                return Box::pin(FileRound::identify(self, submission)).await;
+                let submitted = Some(Box::new(submission.shared()));
+                let batch = Box::pin(FileRound::identify(self, submission)).await?;
+                return Ok(IdentifiedBatch { submitted, ..batch });
             }
             if options.force
                 && options
@@ -208,7 +223,15 @@ impl TableEngine {
             let requests = vec![batch.request.clone()];
             let mut results = self.run_batch(requests, BatchSubmitter::Caller).await;
             let missing = || Error::internal("a batch has no result");
-            let mut result = results.pop().ok_or_else(missing)??;
+            let mut result = match (results.pop().ok_or_else(missing)?, &batch.submitted) {
+                // This ends, because each repetition follows another commit that concerns the same files.
+                (Err(error), Some(submitted)) if LedgerAddition::is_outdated(&error) => {
+                    let mut again = self.identify(submitted.shared()).await?;
+                    again.request.observer.clone_from(&batch.request.observer);
+                    return self.run(&again).await;
+                }
+                (result, _) => result?,
+            };
             let unreported = batch
                 .warning
                 .clone()
@@ -399,6 +422,7 @@ pub(super) fn identify_batch(
             warning,
             table_id,
             request,
+            submitted: None,
             _sources: submission.sources,
         })
     })

@@ -58,6 +58,7 @@ use crate::storage::StorageMeter;
 use crate::stores::RemoteStores;
 use crate::views::{ViewCache, ViewSurvey};
 
+pub use self::rounds::ledger_keys;
 pub use apply::{IdentifiedBatch, Submission, check_options};
 pub use copy_flows::EndedCopies;
 pub use entrance::Entrance;

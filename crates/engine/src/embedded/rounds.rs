@@ -12,7 +12,7 @@ use tidegate_change::mutants::{Mutant, is_on};
 use tidegate_change::source::InputOrder;
 use tidegate_change::spec::{TableMode, TableSpec};
 use tidegate_change::stop::BatchOwner;
-use tidegate_change::{AcceptedCauses, BatchId, Digest, Result, Warning, WarningCode};
+use tidegate_change::{AcceptedCauses, BatchId, Code, Digest, Result, Warning, WarningCode};
 use tidegate_cluster::coordinator::RowRemovals;
 use tidegate_cluster::format::Feature;
 use tidegate_decode::numbers_by_value;
@@ -44,6 +44,22 @@ pub(super) fn have_ledger(
         && options.input_order == InputOrder::Ordered
         && !sources.files.is_empty()
         && sources.files.iter().all(has_path)
+}
+
+/// The keys of the hashes in a table's ledgers.
+///
+/// # Errors
+/// A storage failure, or a missing secret.
+pub async fn ledger_keys(
+    tables: &TableEngine,
+    table: &str,
+    snapshot: &TableSnapshot,
+) -> Result<LedgerKeys> {
+    let mut secrets = tables.input_keys(table).await?;
+    if secrets.is_empty() {
+        secrets = tables.metadata_keys().await?;
+    }
+    LedgerKeys::of(snapshot, &secrets)
 }
 
 /// Puts `part-9` before `part-10` wherever files are in the order of a listing or a shell's pattern (R-T7).
@@ -83,6 +99,18 @@ impl<'a> FileRound<'a> {
     ) -> Result<IdentifiedBatch> {
         let table = submission.table.clone();
         let (table_id, _) = tables.cluster().table_named(&table).await?;
+        let snapshot = match tables.cluster().snapshot(&table).await {
+            // The log is invalid. The batch then fails too, and quarantines the table.
+            Err(error)
+                if matches!(
+                    error.code(),
+                    Code::InvalidVersion | Code::Corrupt | Code::LogBehindRaft
+                ) =>
+            {
+                return identify_batch(tables, submission).await;
+            }
+            snapshot => snapshot?,
+        };
         let Some(resolved) = tables.readable_spec(&table).await? else {
             return identify_batch(tables, submission).await;
         };
@@ -99,7 +127,6 @@ impl<'a> FileRound<'a> {
         let takes_rounds = options.new_files || (options.force && is_named);
 
         // Without a reason to look at its files, a committed id returns its result, or finds other content.
-        let snapshot = tables.cluster().snapshot(&table).await?;
         let listed = ListedLoad::of(&snapshot, &id.0)?;
         let committed = tables.committed_version(&table, &id).await?;
         if let Some((version, digest)) = committed {
@@ -173,10 +200,7 @@ impl<'a> FileRound<'a> {
     /// Reads the ledger, and the files as far as that requires.
     async fn read(&mut self) -> Result<FileLedger> {
         let (table, is_sampled) = (&self.submission.table, self.spec.mode == TableMode::Append);
-        let keys = LedgerKeys::of(
-            &self.snapshot,
-            &LedgerKeys::secrets(self.tables, table).await?,
-        )?;
+        let keys = ledger_keys(self.tables, table, &self.snapshot).await?;
 
         // An object need not be downloaded if the ledger knows its entity tag.
         let local = Vec::from_iter(
@@ -252,16 +276,15 @@ impl<'a> FileRound<'a> {
             }
             match &mut verdict {
                 FileVerdict::Apply(admission, _) => {
-                    // An emptied table is loaded again, perhaps from files with other names.
-                    let was_emptied = self.removals.emptied.0 > 0;
-                    admission.is_repeat |= is_forced || was_emptied || !vanished.is_empty();
+                    // Rows that were removed may be loaded again, perhaps from files with other names.
+                    let has_lost_rows = self.removals.emptied.max(self.removals.deleted).0 > 0;
+                    admission.is_reload |= is_forced || !vanished.is_empty();
+                    admission.is_repeat |= admission.is_reload || has_lost_rows;
                 }
                 FileVerdict::Stop => stops.push(changed_file(&file.name)),
                 FileVerdict::Skip(_) => {}
             }
-            if is_accepted && ledger.doubles(overlap) {
-                stops.push(changed_file(&file.name));
-            }
+            stops.extend(ledger.caveat(&file.name, overlap, is_accepted));
             verdicts.push(verdict);
         }
         self.stop_or_warn(accepted, stops)?;
@@ -314,7 +337,7 @@ impl<'a> FileRound<'a> {
         Ok((overlap == FileOverlap::Most).then_some(warning))
     }
 
-    /// Stops at the skipped files whose rows a statement has deleted, or applies them again under `force`.
+    /// Stops at the files whose applied records a statement has deleted, or applies them again under `force`.
     async fn reload_removed(
         &self,
         standings: &[FileStanding],
@@ -322,19 +345,27 @@ impl<'a> FileRound<'a> {
         accepted: &AcceptedCauses,
     ) -> Result<()> {
         let (is_forced, code) = (self.submission.options.force, WarningCode::FileRowsDeleted);
-        let applied = standings
-            .iter()
-            .enumerate()
-            .filter_map(|(at, standing)| match standing {
-                FileStanding::Applied(entry) => {
-                    Some((at, FileLedger::moved(entry, &self.sightings[at])))
-                }
-                _ => None,
-            });
-        let applied = Vec::from_iter(applied);
-        let admission = |entry: &FileEntry| FileAdmission {
+        // Each file with its entry and, if it has grown, the length that was applied.
+        let applied =
+            (0..)
+                .zip(standings.iter().zip(&*verdicts))
+                .filter_map(|(at, pair)| match pair {
+                    (FileStanding::Applied(entry), _) => {
+                        Some((at, FileLedger::moved(entry, &self.sightings[at]), 0))
+                    }
+                    (FileStanding::Grown(entry, _), FileVerdict::Apply(rest, _))
+                        if rest.applied_bytes > 0 =>
+                    {
+                        Some((at, *entry, rest.applied_bytes))
+                    }
+                    _ => None,
+                });
+        let applied: Vec<(usize, FileEntry, u64)> = applied.collect();
+        let admission = |entry: &FileEntry, bytes_max| FileAdmission {
+            bytes_max,
             tag: (self.spec.mode == TableMode::Append).then_some(entry.tag),
             is_repeat: true,
+            is_reload: true,
             ..FileAdmission::default()
         };
 
@@ -345,12 +376,13 @@ impl<'a> FileRound<'a> {
                 || (entry.order < self.removals.deleted.0
                     && (is_forced || !(is_ignored || entry.is_abandoned)))
         };
-        let suspects = applied.iter().filter(|(_, entry)| is_suspect(entry));
-        let suspects = suspects.map(|(at, entry)| {
+        let suspects = applied.iter().filter(|(_, entry, _)| is_suspect(entry));
+        let suspects = suspects.map(|(at, entry, bytes)| {
+            let admission = admission(entry, *bytes);
             (
                 *at,
                 SourceFile {
-                    admission: admission(entry),
+                    admission,
                     ..self.files()[*at].clone()
                 },
             )
@@ -365,25 +397,31 @@ impl<'a> FileRound<'a> {
 
         let reloads_all = is_forced && !self.is_named && removed.is_empty();
         let mut stops = Vec::new();
-        for (at, mut entry) in applied
+        for (at, mut entry, _) in applied
             .into_iter()
-            .filter(|(at, _)| reloads_all || removed.contains(at))
+            .filter(|(at, ..)| reloads_all || removed.contains(at))
         {
             entry.is_abandoned = !is_forced;
-            if is_forced {
-                verdicts[at] = FileVerdict::Apply(admission(&entry), entry);
-                continue;
+            verdicts[at] = match verdicts[at] {
+                FileVerdict::Apply(_, grown) if is_forced => {
+                    FileVerdict::Apply(admission(&grown, 0), grown)
+                }
+                rest @ FileVerdict::Apply(..) => rest,
+                _ if is_forced => FileVerdict::Apply(admission(&entry, 0), entry),
+                _ => FileVerdict::Skip(Some(entry)),
+            };
+            if !is_forced {
+                let name = &self.files()[at].name;
+                let cause = "the file was applied before, and a statement has deleted or replaced its rows since";
+                let remedy = "to load it again, submit the batch with --force; accepting this skips its applied records, \
+                              which is right if the statement has written them again";
+                stops.push(
+                    Warning::new(code, cause)
+                        .with_remedy(remedy)
+                        .about(name)
+                        .at(name),
+                );
             }
-            verdicts[at] = FileVerdict::Skip(Some(entry));
-            let name = &self.files()[at].name;
-            let cause = "the file was applied before, and a statement has deleted its rows since";
-            let remedy = "to load it again, submit the batch with --force; accepting this leaves its rows deleted";
-            stops.push(
-                Warning::new(code, cause)
-                    .with_remedy(remedy)
-                    .about(name)
-                    .at(name),
-            );
         }
         self.stop_or_warn(accepted, stops)
     }
@@ -445,6 +483,7 @@ impl<'a> FileRound<'a> {
         counts.extend_commit(LedgerAddition {
             keys: ledger.keys().clone(),
             entries,
+            seen: self.snapshot.version,
             relies_on: is_partial.then_some(self.removals),
         });
         submission.options.batch_id = Some(round_id(&id, rounds + 1));

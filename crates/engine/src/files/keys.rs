@@ -10,7 +10,6 @@ use tidegate_change::{Digest, Result};
 use tidegate_delta::actions::DomainMetadata;
 use tidegate_delta::{Domain, TableSnapshot};
 
-use crate::embedded::TableEngine;
 use crate::input::DigestKeys;
 use crate::reader::resolved_spec;
 
@@ -67,19 +66,6 @@ impl fmt::Debug for LedgerKeys {
 }
 
 impl LedgerKeys {
-    /// The secrets from which the keys of a table are derived.
-    ///
-    /// # Errors
-    /// A storage failure, or a missing secret.
-    pub async fn secrets(tables: &TableEngine, table: &str) -> Result<DigestKeys> {
-        let secrets = tables.input_keys(table).await?;
-        if secrets.is_empty() {
-            tables.metadata_keys().await
-        } else {
-            Ok(secrets)
-        }
-    }
-
     /// Those of a table with these secrets, of which there must be at least one.
     ///
     /// # Errors

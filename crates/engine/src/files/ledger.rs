@@ -12,10 +12,11 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
-use tidegate_apply::{FileAdmission, SourceFile};
-use tidegate_change::Result;
+use tidegate_apply::{FileAdmission, SourceFile, changed_file};
 use tidegate_change::mutants::{Mutant, is_on};
 use tidegate_change::spec::{OnInvalid, TableMode, TableSpec};
+use tidegate_change::{Result, Warning, WarningCode};
+use tidegate_decode::SAMPLED_RECORDS;
 
 use super::{FileEntry, FileOverlap, FileSighting, LedgerKeys};
 
@@ -332,18 +333,23 @@ impl FileLedger {
         if is_unread || (self.batch != 0 && entry.batch == self.batch) {
             return Ok(FileOverlap::Most);
         }
-        Ok(
-            match FileSighting::overlap(vec![file.clone()], &[entry], &self.keys).await? {
-                FileOverlap::None if self.has_rejects => FileOverlap::Partial,
-                overlap => overlap,
-            },
-        )
+        FileSighting::overlap(vec![file.clone()], &[entry], &self.keys).await
     }
 
-    /// Whether applying a file with this overlap adds records a second time, unless their rows were deleted.
+    /// The warning for a file that is applied although it repeats records, which a table without a sequence cannot replace.
     #[must_use]
-    pub fn doubles(&self, overlap: FileOverlap) -> bool {
-        overlap == FileOverlap::Most && self.mode != TableMode::Cdc
+    pub fn caveat(&self, name: &str, overlap: FileOverlap, is_accepted: bool) -> Option<Warning> {
+        let message = "the file repeats a few records of its earlier version, and counts as new data; if it is a correction, \
+                       delete the earlier rows";
+        match overlap {
+            FileOverlap::Most if is_accepted && self.mode != TableMode::Cdc => {
+                Some(changed_file(name))
+            }
+            FileOverlap::Partial if self.mode == TableMode::Append => {
+                Some(Warning::new(WarningCode::FileNameReused, message).at(name))
+            }
+            _ => None,
+        }
     }
 
     /// What to do with a file. `is_accepted` says that the user wants it applied whole, although it has changed.
@@ -381,9 +387,16 @@ impl FileLedger {
                 // Only the table can tell whether the earlier rows are gone, or are all in the file.
                 admission.is_revision =
                     is_append && is_correction && !is_accepted && !is_on(Mutant::AppendsCorrection);
-                admission.shares_tag =
-                    admission.is_revision || (is_append && overlap == FileOverlap::Partial);
-                if admission.shares_tag || !is_append {
+                admission.is_reload = is_correction;
+                // All samples of a file may have been rejects, but a short file is sampled completely.
+                let is_unsure = self.has_rejects && known.samples().count() > SAMPLED_RECORDS / 2;
+                // A file of this name in another directory may keep growing too.
+                let is_at_its_path = known.trace.path == file.trace.path;
+                admission.shares_tag = admission.is_revision
+                    || (is_append
+                        && is_at_its_path
+                        && (overlap == FileOverlap::Partial || is_unsure));
+                if admission.shares_tag || (!is_append && is_at_its_path) {
                     entry.tag = known.tag;
                 }
             }
@@ -398,6 +411,7 @@ impl FileLedger {
         let admission = FileAdmission {
             tag: (self.mode == TableMode::Append).then_some(tag),
             is_repeat: true,
+            is_reload: true,
             ..FileAdmission::default()
         };
         FileVerdict::Apply(

@@ -7,6 +7,7 @@
 
 use std::ops::Range;
 
+use object_store::ObjectStoreExt;
 use serde::{Deserialize, Serialize};
 use tidegate_change::{Error, Result};
 use tidegate_delta::TableRoot;
@@ -84,6 +85,22 @@ impl LedgerRun {
             entries,
             slots,
         })
+    }
+
+    /// What is wrong with its file, as far as its size shows.
+    pub(super) async fn fault(&self, root: &TableRoot) -> Result<Option<String>> {
+        let (location, bytes) = (root.location(&self.path)?, self.slots * SLOT_BYTES as u64);
+        match root.store().head(&location).await {
+            Ok(found) if found.size == bytes => Ok(None),
+            Ok(found) => Ok(Some(format!(
+                "file {location}: expected {bytes} bytes, found {}",
+                found.size
+            ))),
+            Err(object_store::Error::NotFound { .. }) => {
+                Ok(Some(format!("file {location}: missing")))
+            }
+            Err(error) => Err(storage(&location, error)),
+        }
     }
 
     /// All its entries.

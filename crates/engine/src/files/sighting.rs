@@ -24,7 +24,7 @@ pub fn name_hash(text: &str) -> u64 {
 pub enum FileOverlap {
     /// Nothing, so its path merely gets new records.
     None,
-    /// It may contain the records that were not rejected.
+    /// A few records, as new data may.
     Partial,
     /// So much that it is a correction.
     Most,

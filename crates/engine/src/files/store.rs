@@ -28,6 +28,8 @@ pub struct StoredLedger {
     since: Option<TableVersion>,
     /// The latest version at which a file replaced another.
     replaced: TableVersion,
+    /// The latest version at which entries moved into a run.
+    moved: TableVersion,
     /// The number of domains with recent entries.
     recent: u64,
     /// Oldest first.
@@ -98,6 +100,54 @@ impl StoredLedger {
         Ok(entries)
     }
 
+    /// Whether a commit after the version `seen` has applied a version of one of these files.
+    async fn has_rival(
+        &self,
+        (root, snapshot): (&TableRoot, &TableSnapshot),
+        entries: &[FileEntry],
+        seen: TableVersion,
+    ) -> Result<bool> {
+        // Files of one name in two directories are no rivals.
+        let identities = |entry: &FileEntry| {
+            [
+                (entry.place, entry.trace.path),
+                (0, entry.trace.birth),
+                (1, entry.tag),
+            ]
+        };
+        let own = BTreeSet::from_iter(
+            entries
+                .iter()
+                .flat_map(identities)
+                .filter(|own| *own != (0, 0)),
+        );
+        let mut known = self.recent(snapshot)?;
+        if self.moved > seen {
+            let keys = entries
+                .iter()
+                .flat_map(|entry| [entry.place, entry.trace.birth]);
+            let keys = Vec::from_iter(BTreeSet::from_iter(keys.filter(|key| *key != 0)));
+            known.extend(
+                try_join_all(self.runs.iter().map(|run| run.find(root, &keys)))
+                    .await?
+                    .concat(),
+            );
+        }
+        let later = known.iter().filter(|entry| entry.order > seen.0);
+        Ok(later
+            .flat_map(identities)
+            .any(|identity| own.contains(&identity)))
+    }
+
+    /// A sentence for each run that is missing, or has another size.
+    ///
+    /// # Errors
+    /// Storage failures.
+    pub async fn faults(&self, root: &TableRoot) -> Result<Vec<String>> {
+        let faults = try_join_all(self.runs.iter().map(|run| run.fault(root))).await?;
+        Ok(faults.into_iter().flatten().collect())
+    }
+
     /// Moves entries into a run, and returns the ledger with that run instead of its recent entries.
     async fn with_run(
         mut self,
@@ -127,25 +177,38 @@ pub struct LedgerAddition {
     pub keys: LedgerKeys,
     /// The entries for the ledger of `apply`. They get the commit's version as their order.
     pub entries: Vec<FileEntry>,
+    /// The version whose ledger has decided. The commit fails if a later one has applied one of the files.
+    pub seen: TableVersion,
     /// Set if records were left out because the table had them then. The commit fails if they may be gone.
     pub relies_on: Option<RowRemovals>,
 }
 
 impl LedgerAddition {
+    /// Whether a batch has failed because its ledger has changed, so that its files must be compared again.
+    #[must_use]
+    pub fn is_outdated(error: &Error) -> bool {
+        error.code() == Code::BatchContentMismatch && error.remedy() == Some(&StopRemedy::RETRY)
+    }
+
     async fn store(
         &self,
         root: &TableRoot,
         base: &TableSnapshot,
         attempt: AttemptId,
     ) -> Result<Vec<DomainMetadata>> {
-        let now = RowRemovals::of(base)?;
-        if self
+        let (now, mut ledger) = (RowRemovals::of(base)?, StoredLedger::of(base)?);
+        let has_lost_rows = self
             .relies_on
-            .is_some_and(|seen| (seen.emptied, seen.restored) != (now.emptied, now.restored))
+            .is_some_and(|seen| (seen.emptied, seen.restored) != (now.emptied, now.restored));
+        if has_lost_rows
+            || (base.version > self.seen
+                && ledger
+                    .has_rival((root, base), &self.entries, self.seen)
+                    .await?)
         {
             return Err(Error::new(
                 Code::BatchContentMismatch,
-                "the table was emptied or restored during the batch",
+                "during the batch, the table was emptied or restored, or another batch applied one of its files",
             )
             .with_hint("submit the batch again")
             .with_remedy(StopRemedy::RETRY));
@@ -160,7 +223,6 @@ impl LedgerAddition {
             order: version.0,
             ..*entry
         });
-        let mut ledger = StoredLedger::of(base)?;
         ledger.since.get_or_insert(version);
         if self.entries.iter().any(|entry| entry.replaces) {
             ledger.replaced = version;
@@ -177,6 +239,7 @@ impl LedgerAddition {
             let names = (0..ledger.recent).map(|number| Domain::LedgerEntries.shard(number));
             domains.extend(names.map(DomainMetadata::unset));
             recent.extend(added);
+            ledger.moved = version;
             ledger = ledger.with_run(root, attempt, &recent).await?;
         }
         domains.push(DomainMetadata::of(Domain::Ledger, &ledger)?);

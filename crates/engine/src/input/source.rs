@@ -176,6 +176,16 @@ impl SourceSet {
         }
     }
 
+    /// The same files, which last only as long as this set.
+    pub(crate) fn shared(&self) -> Self {
+        Self {
+            files: self.files.clone(),
+            spooled: Vec::new(),
+            spool: None,
+            upload: self.upload.clone(),
+        }
+    }
+
     /// The files that the arguments name, in their order; directories and prefixes in name order.
     pub(crate) async fn collect(
         arguments: &[SourceArgument],

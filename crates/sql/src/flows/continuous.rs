@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 use tidegate_apply::STATISTICS_COLUMNS;
 use tidegate_change::{BatchResult, Code, Digest, Error, Result, TableSpec, Warning, WarningCode};
 use tidegate_cluster::format::Feature;
+use tidegate_cluster::metadata::PIPELINE_PREFIX;
 use tidegate_engine::lineage::VIEW_PREFIX;
 use tidegate_pipeline::{Host, PipelineSpec, stored_names};
 use tidegate_stream::run::{Report, RunOptions};
@@ -96,6 +97,7 @@ pub(super) async fn run(
         matches!(&input.source, StreamSource::Files(options) if options.rules != FileRules::Spark)
     });
     let host = pipeline_host(context).await?;
+    let flow_name = continued_name(&host, target, flow).await?;
     let mut pipelines: Vec<(PipelineSpec, String)> = Vec::new();
     for Input { source, transform } in inputs {
         let direct_rules = match (&source, &transform) {
@@ -129,7 +131,7 @@ pub(super) async fn run(
             }
         };
         let taken: Vec<_> = pipelines.iter().map(|own| own.0.name()).collect();
-        let name = pipeline_name(table, flow.name.as_deref(), &origin, &taken)?;
+        let name = pipeline_name(table, flow_name, &origin, &taken)?;
         if let Some(rules) = direct_rules {
             store_rules(&mut events, target, &name, rules);
         }
@@ -195,7 +197,7 @@ async fn catch_up(
         None => text.to_owned(),
     };
 
-    let force = flow.copy.is_some_and(|copy| copy.force);
+    let force = flow.copy.as_ref().is_some_and(|copy| copy.force);
     if force {
         Feature::RERUNS.require(host.sink.tables().member().protocol())?;
     }
@@ -218,6 +220,33 @@ async fn catch_up(
     tidegate_pipeline::create_caught_up(host, &text)
         .boxed()
         .await
+}
+
+/// The flow's name, unless it is `COPY INTO` and the table has only loaded the other spelling of its path.
+async fn continued_name<'a>(
+    host: &Host,
+    target: &Target,
+    flow: &'a Flow,
+) -> Result<Option<&'a str>> {
+    let (Some(copy), Some(name), Some(_)) = (&flow.copy, &flow.name, &target.stored) else {
+        return Ok(flow.name.as_deref());
+    };
+    let (_, state) = host
+        .sink
+        .tables()
+        .cluster()
+        .table_named(&target.name)
+        .await?;
+    let has_position = |name: &&String| {
+        let start = format!("{PIPELINE_PREFIX}{}{name}:", prefix(&target.name));
+        state.offsets.keys().any(|key| key.starts_with(&start))
+    };
+    Ok(Some(
+        [name, &copy.other_name]
+            .into_iter()
+            .find(has_position)
+            .unwrap_or(name),
+    ))
 }
 
 /// Positions are stored under this name. Apart from the first stream of a named flow, it depends on the source, so

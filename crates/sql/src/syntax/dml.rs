@@ -261,16 +261,23 @@ impl Cursor {
             .iter()
             .find(|(name, _)| name == "pathGlobFilter")
             .map_or("", |own| &own.1);
-        let name =
-            Digest::of(format!("{} {path} {pattern}", table.to_lowercase()).as_bytes()).to_hex();
+        let flow_name = |path: &str| {
+            let text = format!("{} {path} {pattern}", table.to_lowercase());
+            format!("copy_{}", &Digest::of(text.as_bytes()).to_hex()[..16])
+        };
+        let name = flow_name(&path);
+        copy.other_name = flow_name(
+            &path
+                .strip_suffix('/')
+                .map_or_else(|| format!("{path}/"), str::to_owned),
+        );
         let options = Vec::from_iter(
             options
                 .iter()
                 .map(|(name, value)| format!("{} => {}", quote_name(name), quote_text(value))),
         );
-        let name = &name[..16];
         let flow = format!(
-            "CREATE FLOW copy_{name} AS INSERT INTO {table} BY NAME SELECT {} FROM STREAM read_files({}, {})",
+            "CREATE FLOW {name} AS INSERT INTO {table} BY NAME SELECT {} FROM STREAM read_files({}, {})",
             items.map_or_else(|| "*".to_owned(), |own| own.to_sql()),
             quote_text(&path),
             options.join(", ")

@@ -402,8 +402,10 @@ pub(crate) struct Flow {
     pub(crate) clauses: CdcClauses,
 }
 
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct CopyOptions {
+    /// The name that its flow would have if its path had a final slash, or lacked it.
+    pub(crate) other_name: String,
     /// Whether files are loaded although they were loaded before.
     pub(crate) force: bool,
 }

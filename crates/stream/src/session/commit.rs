@@ -70,8 +70,11 @@ fn split_at_erasures(files: Vec<SourceFile>, erasures: &BTreeSet<i64>) -> Vec<Ve
     for (number, mut file) in (0..).zip(files) {
         file.admission.number = number;
         let next_erasure = erasures.range(file.written_ms.unwrap_or(earliest)..).next();
-        let is_repeat = file.admission.is_repeat && !erasures.is_empty();
-        let group = (next_erasure.copied().unwrap_or(i64::MAX), is_repeat);
+        let repeats = (file.admission.is_repeat, file.admission.is_reload);
+        let group = (
+            next_erasure.copied().unwrap_or(i64::MAX),
+            (!erasures.is_empty()).then_some(repeats),
+        );
         groups.entry(group).or_default().push(file);
     }
     if groups.is_empty() {
@@ -215,6 +218,7 @@ impl Session {
             let written_ms = files.iter().filter_map(|file| file.written_ms).min();
             let admission = FileAdmission {
                 is_repeat: files.iter().any(|file| file.admission.is_repeat),
+                is_reload: files.iter().any(|file| file.admission.is_reload),
                 ..FileAdmission::default()
             };
             let input = TransformInput::Files(files);

@@ -45,7 +45,8 @@ impl Splits {
     ) -> Result<Vec<Vec<TaskSource>>> {
         let large: Vec<&TaskSource> = sources
             .iter()
-            .filter(|source| source.bytes > 2 * task_bytes && source.admission.applied_bytes == 0)
+            .filter(|source| source.bytes > 2 * task_bytes)
+            .filter(|source| (source.admission.applied_bytes, source.admission.bytes_max) == (0, 0))
             .collect();
         let mut texts = Vec::new();
         for (source, outline) in large

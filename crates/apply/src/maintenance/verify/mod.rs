@@ -81,7 +81,8 @@ impl TableCheck {
         Err(Error::corrupt(message))
     }
 
-    pub(crate) fn differ(&mut self, difference: String) {
+    /// Counts a difference, and lists it if it is among the first.
+    pub fn differ(&mut self, difference: String) {
         self.differences_count += 1;
         if self.differences.len() < LISTED_MAX {
             self.differences.push(difference);

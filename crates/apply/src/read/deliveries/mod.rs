@@ -32,6 +32,7 @@ use serde::{Deserialize, Serialize};
 use tidegate_change::position::FileKey;
 use tidegate_change::spec::TableMode;
 use tidegate_change::{Result, Warning, WarningCode, Warnings};
+use tidegate_decode::uncompressed_name;
 use tidegate_delta::actions::DomainMetadata;
 use tidegate_delta::{Domain, TableSnapshot};
 
@@ -97,7 +98,7 @@ pub fn changed_file(name: &str) -> Warning {
     let cause =
         "the file has changed since it was applied, so its records would be added a second time";
     Warning::new(WarningCode::ChangedFile, cause)
-        .with_remedy("to skip it, move it out of the source; to apply it whole, first delete its earlier rows")
+        .with_remedy("to skip it, move it out of the source; to apply it whole, first delete its earlier rows, unless they came from another file of this name")
         .about(name)
         .at(name)
 }
@@ -134,10 +135,17 @@ impl Deliveries {
             .sources
             .iter()
             .filter(|source| source.admission.shares_tag);
-        let tags = revisions
-            .filter_map(|source| source.admission.tag)
-            .collect();
-        let stored = Box::pin(rows_by_tag(&work.root, &work.snapshot, &tags)).await?;
+        let revised = revisions.filter_map(|source| {
+            Some((
+                uncompressed_name(&source.name).as_bytes(),
+                source.admission.tag?,
+            ))
+        });
+        let (tags, revised) = (
+            revised.clone().map(|(_, tag)| tag).collect(),
+            revised.collect(),
+        );
+        let stored = Box::pin(rows_by_tag(&work.root, &work.snapshot, &tags, &revised)).await?;
         let (mut tagged, mut admitted) = (BTreeMap::new(), BTreeMap::new());
         for ((number, source), name) in (0..).zip(&work.sources).zip(&names) {
             let Some(tag) = source.admission.tag else {
@@ -157,7 +165,7 @@ impl Deliveries {
                 revised,
                 is_revision: source.admission.is_revision,
                 may_revise_untagged: source.admission.is_revision
-                    || (!source.admission.is_repeat && source.directories_above().is_empty()),
+                    || (!source.admission.is_reload && source.directories_above().is_empty()),
             };
             admitted.insert(number, file);
         }

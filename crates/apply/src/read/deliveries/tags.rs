@@ -91,17 +91,21 @@ impl FileRows {
     }
 }
 
-/// The stored rows of the files with these tags.
+/// The stored rows of the files with these tags. Replayed rejects have a table version as their tag, and count for the file
+/// whose name they have in `names`.
 pub(super) async fn rows_by_tag(
     root: &TableRoot,
     snapshot: &TableSnapshot,
     tags: &BTreeSet<u64>,
+    names: &BTreeMap<&[u8], u64>,
 ) -> Result<BTreeMap<u64, FileRows>> {
     if tags.is_empty() {
         return Ok(BTreeMap::new());
     }
-    FileRows::scan(root, snapshot, |name| {
-        tag_of(name).filter(|tag| tags.contains(tag))
+    FileRows::scan(root, snapshot, |name| match tag_of(name)? {
+        tag if tags.contains(&tag) => Some(tag),
+        tag if tag <= snapshot.version.0 => names.get(&name[..name.len() - DIGITS - 1]).copied(),
+        _ => None,
     })
     .await
 }
@@ -115,10 +119,12 @@ pub async fn stored_tags(
     snapshot: &TableSnapshot,
     tags: &BTreeSet<u64>,
 ) -> Result<BTreeSet<u64>> {
-    Ok(Box::pin(rows_by_tag(root, snapshot, tags))
-        .await?
-        .into_keys()
-        .collect())
+    Ok(
+        Box::pin(rows_by_tag(root, snapshot, tags, &BTreeMap::new()))
+            .await?
+            .into_keys()
+            .collect(),
+    )
 }
 
 #[cfg(test)]

@@ -25,6 +25,7 @@ use crate::read::privacy::ledger::records::{RecordKeys, former_names};
 use crate::read::privacy::ledger::{self, Ledger};
 use crate::read::spec::ReadSpec;
 use crate::table::progress::{sequence_from_json, sequence_to_json};
+use crate::work::FileAdmission;
 
 /// Stands for an invalid record.
 const WITHHELD: &str = r#""withheld, because its key was erased before""#;
@@ -75,8 +76,7 @@ pub(crate) struct EventSource {
     pub(crate) number: u32,
     /// The keys that the events had before they got the file's tag. An erasure may have recorded those.
     pub(crate) untagged: Option<ArrayRef>,
-    /// As in [`crate::FileAdmission`].
-    pub(crate) is_repeat: bool,
+    pub(crate) admission: FileAdmission,
 }
 
 /// The filter of one round of reading.
@@ -159,16 +159,7 @@ impl ErasedKeys {
             .collect::<Result<Vec<_>>>()?;
         let key_count = identities.len();
         for hasher in self.ledger.hashers() {
-            identities.extend(self.aliases(hasher, &part, batch, classified)?);
-            if let Some(keys) = &source.untagged {
-                identities.push(hasher.hashes(std::slice::from_ref(keys))?);
-            }
-            let keys = source.untagged.as_ref().or_else(|| part.keys.first());
-            if let Some(keys) =
-                keys.filter(|_| self.is_append && source.is_repeat && !is_on(Mutant::RevivesErased))
-            {
-                identities.push(aliases::of_file_records(hasher, keys)?);
-            }
+            identities.extend(self.aliases(hasher, source, &part, (batch, classified))?);
         }
         let mut kept = Vec::with_capacity(part.len());
         let mut in_source = 0;
@@ -254,15 +245,25 @@ impl ErasedKeys {
     fn aliases(
         &self,
         hasher: &KeyHasher,
+        source: &EventSource,
         part: &EventPart,
-        batch: &SourceBatch,
-        classified: &Classified,
+        (batch, classified): (&SourceBatch, &Classified),
     ) -> Result<Vec<Vec<Option<ErasedHash>>>> {
         let mut identities = Vec::new();
-        let Some(position) = self.row_id else {
-            return Ok(identities);
-        };
-        identities.push(aliases::of_row_ids(hasher, &part.keys, position)?);
+        if let Some(keys) = &source.untagged {
+            identities.push(hasher.hashes(std::slice::from_ref(keys))?);
+        }
+        let keys = source.untagged.as_ref().or_else(|| part.keys.first());
+        let is_compared = self.is_append && !is_on(Mutant::RevivesErased);
+        if let Some(keys) = keys.filter(|_| is_compared && source.admission.is_repeat) {
+            identities.push(aliases::of_file_records(hasher, keys)?);
+        }
+        match self.row_id {
+            Some(position) => identities.push(aliases::of_row_ids(hasher, &part.keys, position)?),
+            None if is_compared && source.admission.is_reload => {}
+            None => return Ok(identities),
+        }
+
         for (erased_names, names) in &self.alias_columns {
             let columns = names.iter().map(|name| {
                 let column = batch.columns.column_by_name(name);

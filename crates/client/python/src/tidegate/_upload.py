@@ -1,5 +1,6 @@
 """Turns files, data frames and Arrow streams into uploads that can be sent again after a failure."""
 
+import ctypes
 import errno
 import glob
 import hashlib
@@ -127,8 +128,20 @@ def _trace(path: Path) -> str:
         return hashlib.blake2b(value, digest_size=8).hexdigest()
 
     stat = path.stat()
-    identity = digest(f"{stat.st_ino} {stat.st_mtime_ns}".encode()) if stat.st_nlink == 1 else "0"
+    identity = digest(f"{stat.st_ino} {_creation_time(path, stat)}".encode()) if stat.st_nlink == 1 else "0"
     return f"{digest(os.fsencode(path.absolute()))}-{identity}"
+
+
+def _creation_time(path: Path, stat: os.stat_result) -> object:
+    """Tells a file from an earlier one with its inode. Without it, the modification time recognizes fewer renames."""
+    # On Linux, only Python 3.15 has os.statx. The numbers are those of statx(2).
+    current_directory, birth_mask, birth_field = -100, 0x800, slice(80, 92)
+    statx = getattr(ctypes.CDLL(None), "statx", None) if sys.platform == "linux" else None
+    found = ctypes.create_string_buffer(256)
+    if statx and statx(current_directory, os.fsencode(path), 0, birth_mask, found) == 0:
+        if int.from_bytes(found.raw[:4], sys.byteorder) & birth_mask:
+            return found.raw[birth_field].hex()
+    return getattr(stat, "st_birthtime", stat.st_mtime_ns)
 
 
 def _directories_above(name: str, path: Path) -> str:

@@ -36,6 +36,7 @@ use tidegate_delta::{DeltaLog, TableSnapshot};
 use tokio::sync::Semaphore;
 
 use crate::embedded::TableEngine;
+use crate::files::StoredLedger;
 use crate::reader::Reader;
 use crate::reader::description::resolved_spec;
 use checkpoint::{Backlogs, CheckpointBackoff};
@@ -290,7 +291,10 @@ impl Reader {
                     verify_on(&work, &location, pool)
                 })
                 .await;
-                let check = check.map_err(|e| e.context(format!("table {table}")))?;
+                let mut check = check.map_err(|e| e.context(format!("table {table}")))?;
+                for fault in StoredLedger::of(&work.snapshot)?.faults(&work.root).await? {
+                    check.differ(fault);
+                }
                 if check.differences_count == 0 || looks >= LOOKS_MAX {
                     return Ok(check);
                 }

@@ -158,28 +158,24 @@ fn aliases_of(
     names: Vec<String>,
     selection: &mut Selection,
 ) -> Result<Vec<ErasedHash>> {
-    if let Some(keys) = rows
-        .column_by_name(hidden::POSITION)
-        .filter(|keys| !keys.is_empty())
-    {
-        let hashes = aliases::of_file_records(&key_hasher(&table.snapshot)?, keys)?;
-        return Ok(hashes.into_iter().flatten().collect());
-    }
     let position = aliases::row_id_position(&table.resolved, &table.layout);
-    let Some(position) = position.filter(|_| rows.num_rows() > 0) else {
+    let records = rows.column_by_name(hidden::POSITION);
+    if rows.num_rows() == 0 || (position.is_none() && records.is_none()) {
         return Ok(Vec::new());
-    };
+    }
     let hasher = key_hasher(&table.snapshot)?;
-    let by_id = aliases::of_row_ids(&hasher, &table.keys_of(rows)?, position)?;
+    let by_id = match (records, position) {
+        (Some(keys), _) => aliases::of_file_records(&hasher, keys)?,
+        (None, Some(position)) => aliases::of_row_ids(&hasher, &table.keys_of(rows)?, position)?,
+        (None, None) => Vec::new(),
+    };
     let columns = Vec::from_iter(
         names
             .iter()
             .filter_map(|name| rows.column_by_name(name).cloned()),
     );
-    let names_row_id = table
-        .layout
-        .key_columns()
-        .nth(position)
+    let names_row_id = position
+        .and_then(|position| table.layout.key_columns().nth(position))
         .is_some_and(|key| names.contains(&key.name));
     let is_hashable = !names_row_id
         && !columns.is_empty()
@@ -189,7 +185,8 @@ fn aliases_of(
         all = aliases::of_values(&hasher, &names, &columns)?;
         selection.alias_columns.insert(names);
     }
-    if by_id.iter().any(Option::is_some) && (all.is_empty() || all.contains(&None)) {
+    let is_mirrored = records.is_none() && by_id.iter().any(Option::is_some);
+    if is_mirrored && (all.is_empty() || all.contains(&None)) {
         let message = "the source table has no key, so some rows are recognized only by their whole content, and an \
             update or a change of columns can restore them; delete them in the source";
         add_warnings(
