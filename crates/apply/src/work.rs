@@ -92,6 +92,8 @@ pub struct FileAdmission {
     pub bytes_max: u64,
     /// Tells its records from those of other files with its name, in an append table (R-K7).
     pub tag: Option<u64>,
+    /// Whether the ledger has compared it with an earlier version.
+    pub is_compared: bool,
     /// Whether an earlier version had its tag. If it contains all stored rows of that version, it adds only the others.
     pub shares_tag: bool,
     /// Whether it stops the table if it does not contain them. Otherwise it is then added whole.

@@ -18,7 +18,7 @@ const AUDIT_FILTER: &str = "tidegate::audit=info";
 /// would show it.
 const COMMAND_FILTER: &str = "tidegate::iceberg=warn,tidegate::slot=warn,tidegate::store=warn";
 /// Stored pipelines have no command that would show their errors.
-const HOST_FILTER: &str = "tidegate::iceberg=warn,tidegate::slot=warn,tidegate::store=warn,tidegate_pipeline::node=warn,tidegate_stream::session=warn";
+const HOST_FILTER: &str = "tidegate::iceberg=warn,tidegate::slot=warn,tidegate::store=warn,tidegate_pipeline::node=warn,tidegate_stream::run=warn,tidegate_stream::session=warn";
 
 /// Formats the fields of a log entry, which may contain users' names.
 struct EscapedFields;

@@ -161,7 +161,7 @@ def test_objects_that_are_being_written_wait(cli, s3, background, eventually):
     whole = "".join(json.dumps({"id": 2, "v": v}) + "\n" for v in range(5000))
     s3.put_object(Key="in/a/stalled.jsonl", Body=whole[:-3])
     file = pipeline(cli, {"path": "s3://landing/in", "settle": "100ms"}, defaults=KEYED)
-    assert "stalled.jsonl: still being written" in cli.run("pipeline", "run", "-f", file, "--once").stderr
+    assert "stalled.jsonl: the file was not loaded" in cli.fails("pipeline", "run", "-f", file, "--once")
     s3.put_object(Key="in/a/stalled.jsonl", Body=whole)
     once(cli, file)
     assert (cli.rows("a"), events_applied(cli, "a")) == ([{"id": 1, "v": 100}, {"id": 2, "v": 4999}], 5001)
@@ -187,15 +187,15 @@ def test_a_csv_file_that_continues_its_applied_last_line_stops_its_table(cli, s3
 def test_a_csv_file_waits_for_the_line_break_that_its_table_expects(cli):
     file = pipeline(cli, {"path": "in", "settle": "1s"}, defaults={"mode": "append"})
 
-    def land(name, rest, age=5):
+    def land(name, rest, age=5, code=0):
         for table in ["closed", "open"]:
             end = "\n" if (table, name) == ("closed", "a") else ""
             os.utime(cli.write(f"in/{table}/{name}.csv", f"v\n{rest}{end}"), (time.time() - age,) * 2)
-        once(cli, file)
+        cli.run("pipeline", "run", "-f", file, "--once", code=code)
         return [sorted(row["v"] for row in cli.rows(table)) for table in ["closed", "open"]]
 
     land("a", "1")
-    assert land("b", "2") == [[1], [1, 2]]
+    assert land("b", "2", code=1) == [[1], [1, 2]]
     assert land("b", "2", age=601) == [[1, 2], [1, 2]]
     assert land("c", "3") == [[1, 2, 3], [1, 2, 3]]
 

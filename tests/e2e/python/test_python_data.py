@@ -83,7 +83,7 @@ def test_a_directory_is_the_same_batch_as_on_the_command_line(lake, node, cli):
     for marker in ["_SUCCESS", ".part.crc", "_temporary/0/part.jsonl", "_committed_1", "_started_1", "b_$folder$"]:
         cli.write(f"in/{marker}", "not data")
     assert lake.apply("t", cli.cwd / "in").batch_id == node.apply("t", "in")["batch_id"]
-    assert lake.apply("t", f"{cli.cwd}/in/**/*").events == 3
+    assert lake.apply("t", f"{cli.cwd}/in/**/*").other == {"applied_file": 2}
     assert rows(lake) == ROWS
 
 

@@ -323,7 +323,7 @@ warnings.simplefilter("ignore")
 def changes():
     return spark.readStream.json("in")
 
-dlt.create_streaming_table("prices")
+dlt.create_streaming_table("prices", table_properties={"tidegate.ties": "greatest_value"})
 dlt.create_auto_cdc_flow("prices", "changes", ["id"], "day")
 """
 

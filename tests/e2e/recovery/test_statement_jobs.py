@@ -75,7 +75,7 @@ def test_a_changed_file_is_applied_again_only_with_a_sequence(any_cli):
 
     any_cli.write("day/a.jsonl", [{"id": 1, "seq": 2}])
     load("keyed")
-    assert "a.jsonl has changed" in load("log", code=1)
+    assert "a.jsonl: the file has changed" in load("log", code=1)
     any_cli.run("sql", "TRUNCATE TABLE log")
     load("log")
     assert any_cli.rows("keyed") == any_cli.json("read", "log") == [{"id": 1, "seq": 2}]

@@ -114,8 +114,10 @@ def test_a_tie_warns_unless_the_order_decides_it(cli, scd):
     assert "ties: later_batch" in warning("1yq | 1xp", len(ordered))
 
 
-def test_the_rows_of_a_flow_have_no_order(cli):
+def test_listed_values_have_no_order(cli):
     rows = "VALUES (0, 'y', 'p', 1), (0, 'x', 'q', 1) AS rows(id, a, b, seq)"
     flow = f"CREATE FLOW f AS AUTO CDC ONCE INTO t FROM (SELECT * FROM {rows}) KEYS (id) SEQUENCE BY seq"
-    assert "warning[TIES]" in cli.run("sql", f"CREATE STREAMING TABLE t; {flow}").stderr
+    assert "nothing in their input orders this tie" in cli.fails("sql", f"CREATE STREAMING TABLE t; {flow}")
+    cli.run("sql", "ALTER TABLE t SET TBLPROPERTIES ('tidegate.ties' = 'greatest_value')")
+    assert "warning[TIES]" in cli.run("sql", flow).stderr
     assert shown(cli) == ["yp1"]

@@ -24,6 +24,9 @@ use crate::files::{LedgerAddition, StoredLedger};
 use crate::input::DigestKeys;
 use crate::input::source::{SourceArgument, SourceSet};
 
+/// How often a batch is compared again with a ledger that keeps changing.
+const REPETITIONS_MAX: u32 = 16;
+
 /// How to apply a batch.
 #[derive(Clone, Debug, Default)]
 pub struct ApplyOptions {
@@ -136,6 +139,8 @@ pub struct IdentifiedBatch {
     pub warning: Option<Warning>,
     /// What was submitted, if a ledger has decided about it, and may have to decide again.
     submitted: Option<Box<Submission>>,
+    /// How often it has done so.
+    repetitions: u32,
     /// Holds what was spooled until the batch is done.
     _sources: SourceSet,
 }
@@ -224,9 +229,12 @@ impl TableEngine {
             let mut results = self.run_batch(requests, BatchSubmitter::Caller).await;
             let missing = || Error::internal("a batch has no result");
             let mut result = match (results.pop().ok_or_else(missing)?, &batch.submitted) {
-                // This ends, because each repetition follows another commit that concerns the same files.
-                (Err(error), Some(submitted)) if LedgerAddition::is_outdated(&error) => {
+                (Err(error), Some(submitted))
+                    if LedgerAddition::is_outdated(&error)
+                        && batch.repetitions < REPETITIONS_MAX =>
+                {
                     let mut again = self.identify(submitted.shared()).await?;
+                    again.repetitions = batch.repetitions + 1;
                     again.request.observer.clone_from(&batch.request.observer);
                     return self.run(&again).await;
                 }
@@ -423,6 +431,7 @@ pub(super) fn identify_batch(
             table_id,
             request,
             submitted: None,
+            repetitions: 0,
             _sources: submission.sources,
         })
     })

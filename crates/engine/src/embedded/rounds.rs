@@ -12,7 +12,7 @@ use tidegate_change::mutants::{Mutant, is_on};
 use tidegate_change::source::InputOrder;
 use tidegate_change::spec::{TableMode, TableSpec};
 use tidegate_change::stop::BatchOwner;
-use tidegate_change::{AcceptedCauses, BatchId, Code, Digest, Result, Warning, WarningCode};
+use tidegate_change::{AcceptedCauses, BatchId, Digest, Result, Warning, WarningCode};
 use tidegate_cluster::coordinator::RowRemovals;
 use tidegate_cluster::format::Feature;
 use tidegate_decode::numbers_by_value;
@@ -25,9 +25,10 @@ use super::removed_files::RemovalSearch;
 use super::stops::StopNotes;
 use crate::files::{
     FileEntry, FileLedger, FileOverlap, FileSighting, FileStanding, FileVerdict, LedgerAddition,
-    LedgerKeys, StoredLedger, name_hash,
+    LedgerKeys, StoredLedger, UnreadLedger, name_hash,
 };
 use crate::input::SourceSet;
+use crate::reader::resolved_spec;
 
 /// Whether a ledger decides about these sources. Snapshots, numbered batches and input without a path have other identities.
 pub(super) fn have_ledger(
@@ -99,20 +100,18 @@ impl<'a> FileRound<'a> {
     ) -> Result<IdentifiedBatch> {
         let table = submission.table.clone();
         let (table_id, _) = tables.cluster().table_named(&table).await?;
-        let snapshot = match tables.cluster().snapshot(&table).await {
-            // The log is invalid. The batch then fails too, and quarantines the table.
-            Err(error)
-                if matches!(
-                    error.code(),
-                    Code::InvalidVersion | Code::Corrupt | Code::LogBehindRaft
-                ) =>
-            {
+        let snapshot = tables.cluster().snapshot(&table).await;
+        let (snapshot, spec) = match snapshot
+            .and_then(|snapshot| Ok((resolved_spec(&table, &snapshot)?.spec, snapshot)))
+        {
+            Ok((spec, snapshot)) => (snapshot, spec),
+            Err(error) if error.code().is_io_failure() => return Err(error),
+            // Only a batch quarantines an invalid log, or catches up with one that is ahead of restored metadata.
+            Err(error) => {
+                tracing::debug!(table, %error, "failed to read the ledger of files");
+                submission.options.view_counts.extend_commit(UnreadLedger);
                 return identify_batch(tables, submission).await;
             }
-            snapshot => snapshot?,
-        };
-        let Some(resolved) = tables.readable_spec(&table).await? else {
-            return identify_batch(tables, submission).await;
         };
         let keys = tables.input_keys(&table).await?;
         let (sources, options, content) = (
@@ -158,7 +157,7 @@ impl<'a> FileRound<'a> {
             root: tables.reader().root(&table)?,
             removals: RowRemovals::of(&snapshot)?,
             snapshot,
-            spec: resolved.spec,
+            spec,
             id: id.0,
             is_named,
             sightings: submission.sources.files.iter().map(sighting).collect(),

@@ -387,7 +387,7 @@ impl FileLedger {
                 // Only the table can tell whether the earlier rows are gone, or are all in the file.
                 admission.is_revision =
                     is_append && is_correction && !is_accepted && !is_on(Mutant::AppendsCorrection);
-                admission.is_reload = is_correction;
+                (admission.is_compared, admission.is_reload) = (true, is_correction);
                 // All samples of a file may have been rejects, but a short file is sampled completely.
                 let is_unsure = self.has_rejects && known.samples().count() > SAMPLED_RECORDS / 2;
                 // A file of this name in another directory may keep growing too.

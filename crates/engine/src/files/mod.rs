@@ -22,7 +22,7 @@ pub use entry::FileEntry;
 pub use keys::LedgerKeys;
 pub use ledger::{FileLedger, FileStanding, FileVerdict};
 pub use sighting::{FileOverlap, FileSighting, name_hash};
-pub use store::{LedgerAddition, StoredLedger};
+pub use store::{LedgerAddition, StoredLedger, UnreadLedger};
 
 /// The most versions that count for one path.
 pub const VERSIONS_MAX: usize = 256;

@@ -183,6 +183,28 @@ pub struct LedgerAddition {
     pub relies_on: Option<RowRemovals>,
 }
 
+fn outdated() -> Error {
+    let message = "during the batch, the table was emptied or restored, or another batch applied one of its files";
+    Error::new(Code::BatchContentMismatch, message)
+        .with_hint("submit the batch again")
+        .with_remedy(StopRemedy::RETRY)
+}
+
+/// Keeps a batch from committing files that were compared with no ledger.
+#[derive(Debug)]
+pub struct UnreadLedger;
+
+impl CommitExtension for UnreadLedger {
+    fn domains<'a>(
+        &'a self,
+        _: &'a TableRoot,
+        _: &'a TableSnapshot,
+        _: AttemptId,
+    ) -> BoxFuture<'a, Result<Vec<DomainMetadata>>> {
+        Box::pin(async { Err(outdated()) })
+    }
+}
+
 impl LedgerAddition {
     /// Whether a batch has failed because its ledger has changed, so that its files must be compared again.
     #[must_use]
@@ -206,12 +228,7 @@ impl LedgerAddition {
                     .has_rival((root, base), &self.entries, self.seen)
                     .await?)
         {
-            return Err(Error::new(
-                Code::BatchContentMismatch,
-                "during the batch, the table was emptied or restored, or another batch applied one of its files",
-            )
-            .with_hint("submit the batch again")
-            .with_remedy(StopRemedy::RETRY));
+            return Err(outdated());
         }
         let mut domains = Vec::from_iter(self.keys.domain(base)?);
         if self.entries.is_empty() {

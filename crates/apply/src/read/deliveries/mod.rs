@@ -165,7 +165,9 @@ impl Deliveries {
                 revised,
                 is_revision: source.admission.is_revision,
                 may_revise_untagged: source.admission.is_revision
-                    || (!source.admission.is_reload && source.directories_above().is_empty()),
+                    || (!source.admission.is_compared
+                        && !source.admission.is_reload
+                        && source.directories_above().is_empty()),
             };
             admitted.insert(number, file);
         }
