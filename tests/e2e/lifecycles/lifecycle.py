@@ -187,6 +187,8 @@ class Lifecycle:
         file = self.loaded_file()
         self.producer.rename(file, self.producer.new_name())
         self.load(file.day)
+        if self.dice.random() < 0.5:
+            self.rewrite(file, self.corrected(file))
 
     @situation()
     def compressed_file(self):

@@ -47,7 +47,7 @@ def test_the_documented_dag_can_be_cleared(request, repo, serve, cli, tmp_path, 
         land("a.jsonl", 1, 3)
         assert_total(15, *clear)
 
-        lake.sql("DELETE FROM sales WHERE day = ?", [DAY])
+        lake.sql(f"DELETE FROM sales WHERE day = '{DAY}'")
         assert tasks_after(*clear)["failed"] == 1
         [stop] = node.json("table", "describe", "sales")["stops"]
         assert "submit the batch with --force" in stop["hint"]

@@ -5,7 +5,8 @@
 //!
 //! 1. The file has the place and the content of an entry.
 //! 2. It has the content of an entry at another place, or starts with that, and the rename is proven.
-//! 3. It has the place of an entry, so it has grown or changed.
+//! 3. It has the inode of an entry at another place, so it was renamed and has changed.
+//! 4. It has the place of an entry, so it has grown or changed.
 //!
 //! For example, `a.log` was applied and then rotated. `a.1.log` has its inode and starts with its content, so only its later
 //! records are applied. That explains the entry, and the new `a.log` is a new file instead of a changed one.
@@ -216,6 +217,18 @@ impl FileLedger {
         found.filter(|_| !is_on(Mutant::IgnoresRenames) && !is_on(Mutant::AppliesTwice))
     }
 
+    fn changed_after_rename(
+        &self,
+        file: &FileSighting,
+        explained: &HashSet<u64>,
+    ) -> Option<FileStanding> {
+        let last = self.by_birth.get(&file.trace.birth)?.last()?;
+        let has_moved = last.place != file.place && last.partitions == file.partitions;
+        let is_open = self.keys.get(last.key).is_some() && !explained.contains(&last.tag);
+        (has_moved && is_open && !is_on(Mutant::IgnoresRenames))
+            .then_some(FileStanding::Changed(*last))
+    }
+
     fn successor(
         &self,
         file: &FileSighting,
@@ -269,6 +282,7 @@ impl FileLedger {
 
         pass(&|file, _| self.same_as(file).map(FileStanding::Applied));
         pass(&|file, explained| self.renamed(file, explained));
+        pass(&|file, explained| self.changed_after_rename(file, explained));
         pass(&|file, explained| {
             self.successor(file, |entry| {
                 !explained.contains(&entry.tag) && entry.trace.path == file.trace.path
