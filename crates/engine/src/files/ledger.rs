@@ -213,7 +213,9 @@ impl FileLedger {
         let equal = born().find(|entry| self.equals(entry, file));
         let equal = equal.or_else(|| vanished.find(|entry| self.equals(entry, file)));
         let found = equal.map(|entry| FileStanding::Applied(*entry));
-        let found = found.or_else(|| born().find_map(|entry| self.growth(entry, file)));
+        // A file that starts with an earlier version may have changed or grown since a later one.
+        let mut latest = born().filter(|entry| self.latest.get(&entry.tag) == Some(entry));
+        let found = found.or_else(|| latest.find_map(|entry| self.growth(entry, file)));
         found.filter(|_| !is_on(Mutant::IgnoresRenames) && !is_on(Mutant::AppliesTwice))
     }
 

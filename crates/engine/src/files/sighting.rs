@@ -1,6 +1,6 @@
 //! Reads a submitted file as far as its ledger needs that.
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::{BTreeSet, HashMap};
 
 use tidegate_apply::{SourceFile, SourceInput};
 use tidegate_change::file_trace::{FileTrace, is_dated};
@@ -134,12 +134,17 @@ impl FileSighting {
         };
         let (id, hash) = (key.id(), key.of_records());
         let comparable = earlier.iter().filter(|entry| entry.key == id);
-        let mut unseen: HashSet<u32> = comparable.flat_map(FileEntry::samples).collect();
-        let count = unseen.len();
+        let (mut unseen, mut count) = (HashMap::<u32, usize>::new(), 0);
+        for sample in comparable.flat_map(FileEntry::samples) {
+            *unseen.entry(sample).or_default() += 1;
+            count += 1;
+        }
         blocking(move || {
             for file in files.iter().take_while(|_| count > 0) {
                 match visit_records(&|| file.open(), &mut |record| {
-                    _ = unseen.remove(&hash(record));
+                    if let Some(copies) = unseen.get_mut(&hash(record)) {
+                        *copies = copies.saturating_sub(1);
+                    }
                 }) {
                     Err(error) if error.code().is_io_failure() => {
                         return Err(error.context(&file.name));
@@ -148,7 +153,7 @@ impl FileSighting {
                     Ok(()) | Err(_) => {}
                 }
             }
-            Ok(match unseen.len() {
+            Ok(match unseen.values().sum::<usize>() {
                 all if all == count => FileOverlap::None,
                 few if 2 * few < count => FileOverlap::Most,
                 _ => FileOverlap::Partial,

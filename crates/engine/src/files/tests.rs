@@ -105,6 +105,19 @@ async fn a_keyed_table_applies_a_file_that_changes_back() {
 }
 
 #[tokio::test]
+async fn a_renamed_file_is_compared_with_its_latest_version() {
+    let mut ledger = GrowingLedger::new(TableMode::Append);
+    for (file, verdict) in [
+        ("in/a.csv 1 a b", "from 0"),
+        ("in/b.csv 1 a b c", "from 6"),
+        ("in/b.csv 1 a b c d", "from 8"),
+        ("in/c.csv 1 a b c x", "revise"),
+    ] {
+        assert_eq!(ledger.submit(0, &[file]).await, [verdict], "{file}");
+    }
+}
+
+#[tokio::test]
 async fn an_append_table_tells_a_correction_from_new_records() {
     let mut ledger = GrowingLedger::new(TableMode::Append);
     for (batch, content, verdict) in [
