@@ -193,6 +193,9 @@ pub struct ScenarioSpec {
     /// `greatest_value` or `later_batch` (without it).
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ties: Option<String>,
+    /// What a tied delete with other values means (R-T8).
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub tied_deletes: Option<String>,
     /// What makes an event a delete.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub delete_when: Option<Condition>,
@@ -342,6 +345,8 @@ impl Scenario {
         };
         set("sequence_by", spec.sequence_by.as_ref().map(|by| json!(by)));
         set("ties", spec.ties.as_ref().map(|ties| json!(ties)));
+        let tied_deletes = spec.tied_deletes.as_ref();
+        set("tied_deletes", tied_deletes.map(|meaning| json!(meaning)));
         set("column_list", spec.columns.as_ref().map(|list| json!(list)));
         set(
             "except_column_list",

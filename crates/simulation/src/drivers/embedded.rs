@@ -284,7 +284,12 @@ impl EmbeddedDriver {
     }
 
     fn input(&self, index: usize) -> PathBuf {
-        self.directory.path().join(format!("input-{index}"))
+        let input = self.directory.path().join(format!("input-{index}"));
+        match self.history.spec.mode() {
+            // The model applies every batch of events, so each needs its own date, or an equal file would be skipped.
+            "cdc" | "insert_only" => input.join(format!("{}-01-01", 2001 + index)),
+            _ => input,
+        }
     }
 
     fn observe(&mut self, index: usize, result: &BatchResult) -> Result<Observed, String> {

@@ -39,6 +39,8 @@ pub fn random_history(seed: u64) -> Scenario {
     let mut table = family.table(&dice, batch_count);
     // Odd seeds have the default rule for ties.
     table.spec.ties = seed.is_multiple_of(2).then(|| "greatest_value".to_owned());
+    // Random deletes have random values, which would stop most of those tables at their first tie (R-T8).
+    table.spec.tied_deletes = table.spec.orders_ties().then(|| "old_image".to_owned());
     let mut events = EventMaker {
         dice: &dice,
         taken: BTreeSet::new(),
