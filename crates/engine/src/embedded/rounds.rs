@@ -173,7 +173,8 @@ impl<'a> FileRound<'a> {
         let stops = StopNotes::new(tables, &table);
         let accepted = stops.accepted_for(&owner).await?;
         let is_repeated = committed.is_some() && !takes_rounds;
-        match Box::pin(round.decide(&ledger, &listed, is_repeated, &accepted)).await {
+        let is_retry = is_repeated && is_named && committed.is_some_and(|(version, _)| version >= round.removals.emptied);
+        match Box::pin(round.decide(&ledger, &listed, (is_repeated, is_retry), &accepted)).await {
             Ok(verdicts) => Box::pin(round.into_batch(&ledger, verdicts, listed.rounds())).await,
             Err(error) => {
                 if !round.submission.options.dry_run {
@@ -228,12 +229,13 @@ impl<'a> FileRound<'a> {
         Ok(ledger)
     }
 
-    /// The verdict of each file. `is_repeated` says that the id has committed exactly these files.
+    /// The verdict of each file. `is_repeated` says that the id has committed exactly these files, and `is_retry` also
+    /// that the caller chose it, and that the table was not emptied since.
     async fn decide(
         &self,
         ledger: &FileLedger,
         listed: &ListedLoad,
-        is_repeated: bool,
+        (is_repeated, is_retry): (bool, bool),
         accepted: &AcceptedCauses,
     ) -> Result<Vec<FileVerdict>> {
         let is_forced = self.submission.options.force;
@@ -243,6 +245,11 @@ impl<'a> FileRound<'a> {
         let (mut verdicts, mut stops) = (Vec::new(), Vec::new());
 
         for (at, (file, sighting)) in self.files().iter().zip(&self.sightings).enumerate() {
+            // It does not matter what other batches have applied from the same path since.
+            if is_retry && !matches!(standings[at], FileStanding::Applied(_)) {
+                verdicts.push(FileVerdict::Skip(None));
+                continue;
+            }
             let is_accepted = accepted.contains(WarningCode::ChangedFile.as_str(), &file.name);
             let standing = match standings[at] {
                 // The row of a line that was cut is wrong, if the table has it.
