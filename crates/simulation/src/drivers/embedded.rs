@@ -286,9 +286,9 @@ impl EmbeddedDriver {
     fn input(&self, index: usize) -> PathBuf {
         let input = self.directory.path().join(format!("input-{index}"));
         match self.history.spec.mode() {
+            "snapshot" => input,
             // The model applies every batch of events, so each needs its own date, or an equal file would be skipped.
-            "cdc" | "insert_only" => input.join(format!("{}-01-01", 2001 + index)),
-            _ => input,
+            _ => input.join(format!("{}-01-01", 2001 + index)),
         }
     }
 

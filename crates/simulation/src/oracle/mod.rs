@@ -11,7 +11,6 @@
 
 mod columns;
 mod events;
-mod files;
 mod fold;
 mod ties;
 mod versions;
@@ -101,7 +100,8 @@ pub struct Oracle {
     compared: Vec<usize>,
     insert_only: bool,
     append: bool,
-    files: files::Files,
+    /// The number of batches so far.
+    batches: i128,
     quarantines: bool,
     keep_absent: bool,
     retention_s: Option<i64>,
@@ -142,7 +142,7 @@ impl Oracle {
             },
             insert_only: spec.insert_only,
             append: spec.append,
-            files: files::Files::default(),
+            batches: 0,
             quarantines: spec.quarantines(),
             keep_absent,
             retention_s: spec
@@ -221,10 +221,11 @@ impl Oracle {
             .collect()
     }
 
-    /// Completes the keys of an accepted batch's events, and records its files (R-K7).
+    /// Completes the keys of an accepted batch's events. Every batch of an append table has new records (R-K7).
     pub fn identify(&mut self, events: &mut [Decoded]) {
-        if self.append {
-            self.files.identify(events.iter_mut().collect());
+        self.batches += 1;
+        for event in events.iter_mut().filter(|_| self.append) {
+            event.key.push(Value::Integer(self.batches));
         }
     }
 
