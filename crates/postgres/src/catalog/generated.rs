@@ -126,6 +126,21 @@ impl Table {
         })
     }
 
+    /// Leaves out some columns that the log has. Those of the key stay.
+    pub fn withhold(&mut self, is_withheld: impl Fn(&str) -> bool) {
+        let is_withheld = |column: &Column| {
+            is_withheld(&column.name) && !self.shape.key().contains(&column.number)
+        };
+        let (withheld, kept): (Vec<_>, Vec<_>) =
+            self.shape.columns.iter().cloned().partition(is_withheld);
+        self.shape.withheld.extend(
+            withheld
+                .into_iter()
+                .filter(|column| column.generation.is_none()),
+        );
+        self.shape.columns = Arc::new(kept);
+    }
+
     /// Gives the shape all generated columns for which `objection` returns no reason. Call it once, after choosing the key.
     pub fn choose_generated(&mut self, objection: impl Fn(&GeneratedColumn<'_>) -> Option<String>) {
         let delivered = Arc::clone(&self.shape.columns);

@@ -40,7 +40,10 @@ BEGIN
     WHERE c.relkind = 'r' AND c.relpersistence = 'p'
       AND EXISTS (
         SELECT FROM pg_publication_namespace
-        WHERE pnpubid IN (main_id, registry_id) AND pnnspid IN (c.relnamespace, root.relnamespace))
+        WHERE pnpubid IN (main_id, registry_id) AND pnnspid IN (c.relnamespace, root.relnamespace)
+        UNION ALL
+        SELECT FROM pg_publication_rel JOIN pg_publication p ON p.oid = prpubid
+        WHERE prpubid = main_id AND NOT puballtables AND prrelid IN (c.oid, root.oid))
       AND NOT EXISTS (SELECT FROM pg_index WHERE indrelid = c.oid AND indisvalid AND indimmediate
         AND CASE c.relreplident WHEN 'd' THEN indisprimary WHEN 'i' THEN indisreplident END)
   LOOP

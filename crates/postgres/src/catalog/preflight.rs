@@ -94,7 +94,9 @@ impl Preflight {
     pub async fn read(connection: &mut Connection) -> Result<Self> {
         let query = format!("{SETTINGS}, {} AS provider", Provider::EXPRESSION);
         let settings = connection.objects(&query).await?.pop();
-        let settings: Self = settings.ok_or_else(|| malformed("query result"))?;
+        let mut settings: Self = settings.ok_or_else(|| malformed("query result"))?;
+        // Azure's setting is read-only. The service itself drops an unused slot before the disk is full.
+        settings.limits_wal |= settings.provider == Provider::Azure;
         if settings.is_standby && settings.version < 16 {
             let message = format!(
                 "expected PostgreSQL 16 or later on a standby, found {}",

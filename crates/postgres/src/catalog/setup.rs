@@ -100,6 +100,8 @@ impl Coverage {
                 publication,
                 table,
             ));
+        } else {
+            statements.push(triggers::creation_if_allowed(version, publication));
         }
         let name = named.map_or_else(|| DEFAULT_NAME.to_owned(), script_name);
         let keyword = if members.is_empty() { "" } else { " FOR " };

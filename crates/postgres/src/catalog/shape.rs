@@ -351,6 +351,18 @@ impl Shape {
         }
     }
 
+    /// How many of an earlier shape's tables or partitions have another file now, as after a truncate, and how many it had.
+    #[must_use]
+    pub fn new_files(&self, earlier: &Self) -> (usize, usize) {
+        let is_new = |(oid, old): &(&u32, &(u32, u64))| {
+            self.files.get(*oid).is_some_and(|now| now.0 != old.0)
+        };
+        (
+            earlier.files.iter().filter(is_new).count(),
+            earlier.files.len(),
+        )
+    }
+
     /// Whether a partition of an earlier shape is gone, or has another file although no column was altered.
     #[must_use]
     pub fn has_lost_partitions(&self, earlier: &Self) -> bool {

@@ -1,8 +1,7 @@
-//! The event triggers that keep the tables of a published schema writable.
+//! The event triggers that keep published tables writable.
 //!
-//! PostgreSQL rejects updates and deletes of a published table without a replica identity. A publication that includes
-//! future tables, or the future partitions of a table without a primary key, therefore comes with an event trigger, which
-//! gives them one in the transaction that creates them.
+//! PostgreSQL rejects updates and deletes of a published table without a replica identity. Every publication therefore
+//! comes with an event trigger, which gives a table one in the transaction that creates it, publishes it or drops its key.
 //!
 //! From version 18, a table with a virtual generated column and no key can have none, and a schema cannot be published
 //! without one of its tables. A second trigger then replaces the schema with a list of its other tables, and maintains that.
@@ -12,7 +11,7 @@ use serde::Deserialize;
 use tidegate_change::Result;
 
 use super::for_server;
-use super::script_text::{script_literal, script_name};
+use super::script_text::{read_optional_name, script_literal, script_name};
 use crate::Slot;
 use crate::wire::Connection;
 
@@ -21,6 +20,9 @@ pub(super) const BEGIN: &str = "BEGIN;\nSET LOCAL lock_timeout = '10s';";
 
 /// A statement that changes nothing, but fires the triggers.
 pub(super) const FIRE: &str = "CREATE SCHEMA IF NOT EXISTS tidegate;";
+
+const WITHOUT_TRIGGER: &str = "without it, set REPLICA IDENTITY FULL on a table before you drop its primary key, or \
+    publish it without one";
 
 /// The condition that publication `p` includes table `c`, or the root of its partitions, without naming it.
 const IS_PUBLISHED: &str = "(p.puballtables AND NOT EXISTS (
@@ -31,9 +33,9 @@ const IS_PUBLISHED: &str = "(p.puballtables AND NOT EXISTS (
         WHERE pnpubid = p.oid AND pnnspid IN (
           c.relnamespace, (SELECT relnamespace FROM pg_class WHERE oid = pg_partition_root(c.oid)))))";
 
-/// The condition that `c` is a partition of a table that publication `p` names. `triggers.sql` searches for its start.
-const HAS_LISTED_ROOT: &str = "(c.relispartition AND NOT p.puballtables AND EXISTS (
-        SELECT FROM pg_publication_rel WHERE prpubid = p.oid AND prrelid = pg_partition_root(c.oid)))";
+/// The condition that publication `p` names table `c`, or the root of its partitions. `triggers.sql` searches for its start.
+const IS_LISTED: &str = "(NOT p.puballtables AND EXISTS (
+        SELECT FROM pg_publication_rel WHERE prpubid = p.oid AND prrelid IN (c.oid, pg_partition_root(c.oid))))";
 
 fn fill(template: &str, version: u32, publication: &str) -> String {
     let is_published = if version < 15 {
@@ -44,13 +46,13 @@ fn fill(template: &str, version: u32, publication: &str) -> String {
     template
         .replace(
             "{is_published}",
-            &format!("({is_published}\n      OR {HAS_LISTED_ROOT})"),
+            &format!("({is_published}\n      OR {IS_LISTED})"),
         )
         .replace("{publication}", &script_literal(publication))
 }
 
 /// The statements that create or replace the triggers of a publication.
-pub(super) fn creation(version: u32, publication: &str) -> String {
+pub(crate) fn creation(version: u32, publication: &str) -> String {
     // Event triggers fire in the order of their names.
     let mut templates = vec![("identity", include_str!("keep_identity.sql"))];
     if version >= 18 {
@@ -70,6 +72,28 @@ pub(super) fn creation(version: u32, publication: &str) -> String {
         ]);
     }
     statements.join("\n")
+}
+
+/// Like [`creation`], for an administrator who may be no superuser. Without that privilege, it only warns.
+pub(super) fn creation_if_allowed(version: u32, publication: &str) -> String {
+    let creation = creation(version, publication);
+    let mut tag = "$trigger$".to_owned();
+    while creation.contains(&tag) {
+        tag.insert(1, '_');
+    }
+    format!(
+        "DO {tag} BEGIN\n{creation}\nEXCEPTION WHEN insufficient_privilege THEN\n  \
+         RAISE WARNING 'only a superuser can create the event trigger; {WITHOUT_TRIGGER}';\nEND {tag};"
+    )
+}
+
+/// The statements that drop the triggers of a mirror's own publication, whose name needs no quotes, and their schema if
+/// nothing else is in it.
+pub(crate) fn removal(publication: &str) -> String {
+    format!(
+        "DROP FUNCTION IF EXISTS tidegate.{publication}_identity, tidegate.{publication}_virtual CASCADE; \
+         DO 'BEGIN DROP SCHEMA IF EXISTS tidegate; EXCEPTION WHEN dependent_objects_still_exist THEN NULL; END';"
+    )
 }
 
 /// The statements that create the triggers for a listed table whose new partitions need them.
@@ -92,15 +116,20 @@ pub(super) fn identity_check(version: u32, publication: &str) -> String {
 struct TriggerState {
     has_triggers: bool,
     is_current: bool,
+    /// A published table that has no replica identity.
+    #[serde(deserialize_with = "read_optional_name")]
+    rejecting: Option<String>,
 }
 
-/// A publication that includes future tables or partitions, but lacks the current triggers.
+/// A publication that lacks the current triggers.
 #[derive(Debug)]
 pub struct TriggerProblem {
     /// The cause and its effect.
     pub message: String,
     /// The script that installs the triggers.
     pub sql: String,
+    /// What to do about a table whose updates already fail.
+    pub rejection: Option<String>,
 }
 
 impl TriggerProblem {
@@ -114,21 +143,34 @@ impl TriggerProblem {
         };
         let query = for_server(include_str!("triggers.sql"), connection, slot);
         let state: Option<TriggerState> = connection.objects(&query).await?.pop();
-        let message = match state {
-            Some(state) if !state.has_triggers => format!(
-                "publication {publication} includes future tables or partitions but lacks an event trigger, so PostgreSQL \
-                 may reject updates and deletes of a new one without a primary key"
-            ),
-            Some(state) if !state.is_current => format!(
-                "the event trigger of publication {publication} is outdated: it may miss new partitions of a listed table, \
-                 or keep REPLICA IDENTITY FULL after a migration replaces a primary key"
-            ),
-            _ => return Ok(None),
+        let Some(state) = state.filter(|state| !(state.has_triggers && state.is_current)) else {
+            return Ok(None);
         };
+        let message = if state.has_triggers {
+            format!(
+                "the event trigger of publication {publication} is outdated: it may miss listed tables and their \
+                 partitions, or keep REPLICA IDENTITY FULL after a migration replaces a primary key"
+            )
+        } else {
+            format!(
+                "publication {publication} lacks an event trigger, so PostgreSQL may reject updates and deletes of a \
+                 table without a primary key; {WITHOUT_TRIGGER}"
+            )
+        };
+        let rejection = state.rejecting.map(|table| {
+            format!(
+                "PostgreSQL rejects updates and deletes of {table}, which publication {publication} has without a \
+                 replica identity; run: ALTER TABLE {table} REPLICA IDENTITY FULL;"
+            )
+        });
         let sql = format!(
             "{BEGIN}\n{}\n-- This fires the trigger, for the tables that were created without it.\n{FIRE}\nCOMMIT;",
             creation(connection.version, publication)
         );
-        Ok(Some(Self { message, sql }))
+        Ok(Some(Self {
+            message,
+            sql,
+            rejection,
+        }))
     }
 }

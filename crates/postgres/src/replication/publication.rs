@@ -7,7 +7,7 @@ use tidegate_change::Result;
 use super::slot::prefix;
 use crate::Slot;
 use crate::catalog::script_text::script_name;
-use crate::wire::{Connection, literal};
+use crate::wire::{Connection, cell, literal};
 
 /// It is used unless the pipeline names another.
 pub(crate) const DEFAULT_NAME: &str = "tidegate";
@@ -69,6 +69,8 @@ impl Slot {
             },
         );
         self.shared = found.map(|Found { name, oid, .. }| Publication { name, oid });
+        let privilege = connection.row("SHOW is_superuser").await?;
+        self.has_triggers = self.shared.is_none() && cell::<String>(&privilege, 0)? == "on";
         Problem::check(&Vec::from_iter(problem))
     }
 

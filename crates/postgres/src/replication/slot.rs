@@ -8,9 +8,13 @@ use tidegate_capture::{Lsn, sleep};
 use tidegate_change::{Code, Error, Result};
 
 use super::publication::{IS_COMPLETE, Publication};
-use crate::catalog::LeafPartition;
+use crate::catalog::{LeafPartition, triggers};
 use crate::wire::{Connection, cell, identifier, literal};
 use crate::{Identity, Table};
+
+/// How long the session of a mirror that was just stopped may take to end.
+const RELEASE_WAIT_MAX: Duration = Duration::from_secs(15);
+const RELEASE_POLL: Duration = Duration::from_millis(50);
 
 /// A replication slot. It reads an administrator's publication, or two of its own: one of all changes, and one for
 /// tables without a replica identity.
@@ -28,6 +32,12 @@ pub struct Slot {
     /// Where `pg_upgrade` last placed it. The old server had no change left to deliver.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     upgraded: Option<Lsn>,
+    /// Whether its own publication has event triggers, which only a superuser can create.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) has_triggers: bool,
+    /// The copy of the lake whose mirror created it. None in the original lake.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lake_copy: Option<u64>,
 }
 
 /// How much WAL a slot holds back.
@@ -192,6 +202,10 @@ impl Slot {
             );
             connection.query(&sql).await?;
         }
+        if self.has_triggers {
+            let sql = triggers::creation(connection.version, &self.name);
+            connection.query(&sql).await?;
+        }
         let failover = match connection.version >= 17 && !connection.is_standby {
             true => ", failover => true",
             false => "",
@@ -204,21 +218,31 @@ impl Slot {
         cell(&connection.row(&sql).await?, 0)
     }
 
-    /// Drops the slot and its own publications, if they exist, ending the session that reads the slot.
+    /// Drops the slot and its own publications, if they exist. A session that still reads the slot after a short wait may
+    /// be that of another installation, so it is never ended.
     ///
     /// # Errors
-    /// Those of the connection.
+    /// `SOURCE_NOT_READY` if the slot is in use, or an error of the connection.
     pub async fn remove(&self, connection: &mut Connection) -> Result<()> {
-        let slot = format!(
-            "FROM pg_replication_slots WHERE slot_name = {}",
+        let readers = format!(
+            "SELECT active_pid FROM pg_replication_slots WHERE slot_name = {} AND active",
             literal(&self.name)
         );
-        let release = format!("SELECT pg_terminate_backend(active_pid, 5000) {slot} AND active");
-        for _ in 0..3 {
-            if connection.query(&release).await?.is_empty() {
-                break;
+        let mut waited = Duration::ZERO;
+        while let Some(reader) = connection.query(&readers).await?.first() {
+            if waited >= RELEASE_WAIT_MAX {
+                let process: u32 = cell(reader, 0)?;
+                let message = format!(
+                    "replication slot {} is being read by process {process} of the database",
+                    self.name
+                );
+                return Err(Error::new(Code::SourceNotReady, message).with_hint(format!(
+                    "if this lake is a copy, run `tidegate recover --as-copy`; otherwise stop the other mirror, or run \
+                     in the database: SELECT pg_terminate_backend({process});"
+                )));
             }
-            sleep(Duration::from_millis(50)).await;
+            sleep(RELEASE_POLL).await;
+            waited += RELEASE_POLL;
         }
         connection.query(&self.removal()).await.map(drop)
     }
@@ -230,13 +254,14 @@ impl Slot {
             "SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots WHERE slot_name = {};",
             literal(&self.name)
         );
-        match self.shared {
-            Some(_) => slot,
-            None => format!(
-                "{slot} DROP PUBLICATION IF EXISTS {};",
+        let publications = self.shared.is_none().then(|| {
+            format!(
+                "DROP PUBLICATION IF EXISTS {};",
                 self.publications().join(", ")
-            ),
-        }
+            )
+        });
+        let triggers = self.has_triggers.then(|| triggers::removal(&self.name));
+        Vec::from_iter([slot].into_iter().chain(publications).chain(triggers)).join(" ")
     }
 
     /// Puts a table into the publication that its identity calls for, and takes it out of the other.
