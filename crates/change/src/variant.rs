@@ -167,6 +167,13 @@ impl TableSpec {
     }
 }
 
+/// Whether two JSON texts differ only in spaces and in the order of their members. Numbers are never rounded.
+#[must_use]
+pub fn have_same_value(left: &str, right: &str) -> bool {
+    let [left, right] = [left, right].map(serde_json::from_str::<serde_json::Value>);
+    left.is_ok_and(|left| right.is_ok_and(|right| left == right))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -8,6 +8,7 @@ mod empty_fields;
 mod fills;
 pub(crate) mod memory;
 pub(crate) mod mistyped;
+pub(crate) mod outlines;
 pub(crate) mod shape;
 mod statement;
 pub(crate) mod tables;

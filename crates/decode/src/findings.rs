@@ -508,6 +508,12 @@ impl<'p> FieldOrder<'p> {
 
     /// Notes the fields of a whole row, in its order.
     pub(crate) fn observe_fields(&mut self, names: &[impl AsRef<str>]) {
+        let list = self.column_names(names);
+        crate::privacy::push_order(&mut self.shape.field_lists, list);
+    }
+
+    /// The fields of a row, each under the name of its column if it has one.
+    pub(crate) fn column_names(&self, names: &[impl AsRef<str>]) -> Vec<String> {
         let plan = self.plan;
         let names = names.iter().map(AsRef::as_ref);
         let names = names.filter(|name| !name.is_empty() && !plan.change.is_control(name));
@@ -515,8 +521,7 @@ impl<'p> FieldOrder<'p> {
             Some(column) => column.name.clone(),
             None => plan.renamed(name).trim().to_owned(),
         };
-        let list = names.map(name_of).collect();
-        crate::privacy::push_order(&mut self.shape.field_lists, list);
+        names.map(name_of).collect()
     }
 
     /// Notes the changes in a schema change record.
@@ -619,7 +624,7 @@ impl<'p> FieldOrder<'p> {
             column_orders: self.column_orders.iter().map(names).collect(),
             samples: self
                 .sampler
-                .map(|sampler| sampler.finish(self.plan))
+                .map(|sampler| sampler.finish())
                 .unwrap_or_default(),
             widened: widened.collect(),
             grown: by_column(self.plan, self.grown),

@@ -68,7 +68,7 @@ pub use lines::{json_lines, transaction_records};
 pub use metadata::metadata_columns;
 pub use options::check_options;
 pub use order::{
-    Advance, Observed, OrderRules, SourceState, append_identity, without_unused_members,
+    Advance, Observed, OrderBasis, OrderRules, SourceState, append_identity, without_unused_members,
 };
 pub use parquet_file::LegacyCalendar;
 pub use paths::{

@@ -170,6 +170,12 @@ impl MergeRules {
         }
     }
 
+    /// Whether the batch may stop its table for what the merge finds. That needs protocol 13.
+    #[must_use]
+    pub fn can_stop(&self) -> bool {
+        self.ties.checks.refuses_unordered
+    }
+
     /// The source table of a key, if that has truncates of its own.
     #[must_use]
     pub fn truncated_source(&self, keys: &[ArrayRef], row: usize) -> Option<&str> {

@@ -171,15 +171,23 @@ impl Numbers {
     }
 
     /// The rules for rows that only a truncate reaches. An append table gets a truncate only from a second snapshot of
-    /// its source, which replaces its older rows.
-    pub(crate) fn sweep_rules(&self, table: &TableView) -> Result<MergeRules> {
+    /// its source, which replaces its older rows. Its key lacks the source table, so it needs rules for each `source`.
+    pub(crate) fn sweep_rules(
+        &self,
+        table: &TableView,
+        source: Option<&str>,
+    ) -> Result<MergeRules> {
         let mut spec = table.resolved.spec.clone();
         if spec.mode == TableMode::Append {
             spec.mode = TableMode::Cdc;
         }
         let layout =
             Masks::with_masked_defaults(&table.resolved, &table.layout, SecretPlace::read)?;
-        MergeRules::new(&layout, &spec, self.context(table))
+        let mut context = self.context(table);
+        if let Some(own) = source.and_then(|source| self.source_truncates.get(source)) {
+            context.new_truncates.clone_from(&own.new);
+        }
+        MergeRules::new(&layout, &spec, context)
     }
 
     /// What the table remembers, and the batch's clock.

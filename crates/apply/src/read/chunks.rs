@@ -1,8 +1,9 @@
 //! Cuts sources into chunks, and turns a chunk into classified events. Chunks are independent of each other.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use arrow::array::{ArrayRef, RecordBatch};
+use arrow::array::{ArrayRef, AsArray, RecordBatch};
 use arrow::datatypes::DataType;
 use tidegate_change::Result;
 use tidegate_change::SourceBatch;
@@ -251,6 +252,13 @@ pub(crate) fn decode(
             &mut own.summary,
         )?;
         let part = spec.as_snapshot_rows(part)?;
+        let sources = spec
+            .resyncs_by_source(&known.layout)
+            .and_then(|key| part.keys.get(key)?.as_string_opt::<i32>());
+        let sources = BTreeSet::from_iter(sources.into_iter().flatten().flatten());
+        own.summary
+            .dumped_sources
+            .extend(sources.into_iter().map(str::to_owned));
         if known.layout.position.is_some() {
             let ranks = part.places.ranks.iter().map(|rank| rank.order());
             own.summary.ranks = ranks.fold(own.summary.ranks, RankSpan::with);

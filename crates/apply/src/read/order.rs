@@ -1,24 +1,25 @@
 //! The source-order state of a batch, between its rounds of reading.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tidegate_change::spec::SourceFormat;
 use tidegate_change::{Result, TableSpec};
-use tidegate_decode::{Advance, Observed, OrderRules, SourceState};
+use tidegate_decode::{Advance, DdlMemory, Observed, OrderBasis, OrderRules, SourceState};
 use tidegate_delta::TableSnapshot;
 
-use crate::table::progress::{PROGRESS, Progress};
+use crate::table::progress::{PROGRESS, Progress, SOURCE_TRUNCATES};
 
 /// How source positions become sequences in one round.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct ReadOrder {
     before: SourceState,
-    /// The sequence of the table's latest truncate or resync.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    truncate: Option<Value>,
-    /// Whether the table has nothing that a second snapshot would have to delete or replace.
-    #[serde(default)]
-    is_empty: bool,
+    /// Only the node that settles needs this and the truncates.
+    #[serde(skip)]
+    basis: OrderBasis,
+    #[serde(skip)]
+    source_truncates: BTreeMap<String, Vec<Value>>,
     pub(crate) rules: OrderRules,
 }
 
@@ -27,34 +28,39 @@ impl ReadOrder {
     pub(super) fn new(spec: &TableSpec, snapshot: &TableSnapshot) -> Self {
         // A corrupt domain or file tag fails the batch when the table is opened for the merge.
         let progress: Progress = snapshot.domain(PROGRESS).unwrap_or_default();
-        let truncate = progress.truncates.last().cloned();
         // The rows of a full load also lose to deletes, unlike those of Debezium's snapshots.
         let is_debezium = matches!(
             spec.source.format,
             SourceFormat::Debezium | SourceFormat::DebeziumFlat
         );
-        let is_empty = snapshot.files.is_empty() && (is_debezium || progress.watermark.is_null());
-        if !progress.source.is_empty() || spec.sequence_by.is_some() {
-            return Self::of(progress.source, truncate, is_empty);
+        let basis = OrderBasis {
+            truncate: progress.truncates.last().cloned(),
+            is_empty: snapshot.files.is_empty() && (is_debezium || progress.watermark.is_null()),
+            is_upgraded: false,
+        };
+        let before = if !progress.source.is_empty() || spec.sequence_by.is_some() {
+            progress.source
+        } else {
+            let lowest = snapshot
+                .files
+                .iter()
+                .filter_map(|file| serde_json::from_str(file.min_sequence()?).ok());
+            SourceState::inherit(spec, &progress.watermark, lowest)
+        };
+        Self {
+            rules: before.start_rules(spec, &basis),
+            before,
+            basis,
+            source_truncates: snapshot.domain(SOURCE_TRUNCATES).unwrap_or_default(),
         }
-        let lowest = snapshot
-            .files
-            .iter()
-            .filter_map(|file| serde_json::from_str(file.min_sequence()?).ok());
-        Self::of(
-            SourceState::inherit(spec, &progress.watermark, lowest),
-            truncate,
-            is_empty,
-        )
     }
 
-    fn of(before: SourceState, truncate: Option<Value>, is_empty: bool) -> Self {
-        Self {
-            rules: before.rules.clone(),
-            before,
-            truncate,
-            is_empty,
-        }
+    /// The same order once every node knows protocol 13.
+    pub(super) fn upgrade(&mut self, spec: &TableSpec, memory: &DdlMemory) {
+        self.basis.is_upgraded = true;
+        self.before
+            .divide(spec, &self.basis, memory.source_tables());
+        self.rules = self.before.start_rules(spec, &self.basis);
     }
 
     /// The commit time of the table's latest change before the batch.
@@ -62,30 +68,21 @@ impl ReadOrder {
         self.before.latest_commit_ms()
     }
 
-    /// The sequence of the table's latest truncate or resync.
-    pub(super) fn latest_resync(&self) -> Option<&Value> {
-        self.truncate.as_ref()
+    /// The sequences of the latest truncate or resync of the table, and of one of its source tables.
+    pub(super) fn latest_resyncs(&self, source: Option<&str>) -> impl Iterator<Item = &Value> {
+        let own = source.and_then(|source| self.source_truncates.get(source)?.last());
+        self.basis.truncate.iter().chain(own)
     }
 
     /// The order that the batch needs, and its outcome. The outcome is final only if the order equals this one.
     pub(super) fn settle(&self, spec: &TableSpec, observed: &Observed) -> Result<(Self, Advance)> {
+        let mut next = self.clone();
         if let Some(state) = self.before.begin_epoch(spec, observed) {
-            return Ok((
-                Self::of(state, self.truncate.clone(), self.is_empty),
-                Advance::default(),
-            ));
+            (next.rules, next.before) = (state.start_rules(spec, &self.basis), state);
+            return Ok((next, Advance::default()));
         }
-        let advance = self
-            .before
-            .advance(spec, observed, self.truncate.as_ref(), self.is_empty)?;
-        Ok((
-            Self {
-                before: self.before.clone(),
-                truncate: self.truncate.clone(),
-                is_empty: self.is_empty,
-                rules: advance.rules.clone(),
-            },
-            advance,
-        ))
+        let advance = self.before.advance(spec, observed, &self.basis)?;
+        next.rules.clone_from(&advance.rules);
+        Ok((next, advance))
     }
 }

@@ -27,13 +27,18 @@ const COMMIT_TIME: &str = "commit_time";
 /// `INVALID_SPEC` if the table's stored sequence type is invalid.
 pub(super) fn of_ddl(
     spec: &ReadSpec,
-    warning: Warning,
+    (warning, source): (Warning, &str),
     sequence: Option<&Value>,
 ) -> Result<Option<Warning>> {
     if !warning.is(WarningCode::RowsRemain) {
         return Ok(Some(warning));
     }
-    after_resync(spec, warning, sequence, WarningCode::SourceDdl)
+    after_resync(
+        spec,
+        (warning, Some(source)),
+        sequence,
+        WarningCode::SourceDdl,
+    )
 }
 
 /// What remains of a warning about the order of a batch, whose full load of DMS started at this time if it has one.
@@ -53,7 +58,7 @@ pub(super) fn of_load(
         return Ok(Some(warning));
     }
 
-    let resync = spec.order.latest_resync();
+    let resync = spec.order.latest_resyncs(None).next();
     let is_dated = spec.resolved.spec.sequence_by.is_none()
         && resync.is_some_and(|sequence| sequence.get(COMMIT_TIME).is_some());
     let sequence = start_ms.filter(|_| is_dated).map(|start_ms| {
@@ -61,18 +66,23 @@ pub(super) fn of_load(
         write_timestamp(start_ms.saturating_mul(1_000), true, &mut text);
         json!({ COMMIT_TIME: String::from_utf8_lossy(&text) })
     });
-    after_resync(spec, warning, sequence.as_ref(), WarningCode::Resnapshot)
+    after_resync(
+        spec,
+        (warning, None),
+        sequence.as_ref(),
+        WarningCode::Resnapshot,
+    )
 }
 
 /// `doubt` is the code of the warning that takes the place of the stop if the event has no sequence.
 fn after_resync(
     spec: &ReadSpec,
-    warning: Warning,
+    (warning, source): (Warning, Option<&str>),
     sequence: Option<&Value>,
     doubt: WarningCode,
 ) -> Result<Option<Warning>> {
     if let Some(sequence) = sequence {
-        return Ok((!is_resynced_at(spec, sequence)?).then_some(warning));
+        return Ok((!is_resynced_at(spec, source, sequence)?).then_some(warning));
     }
     let accepted = spec.accepted.as_ref();
     if !accepted.is_some_and(|causes| causes.precedes_resync(&warning)) {
@@ -88,16 +98,17 @@ fn after_resync(
     }))
 }
 
-/// Whether the table's latest resync is at or after a sequence.
-fn is_resynced_at(spec: &ReadSpec, sequence: &Value) -> Result<bool> {
-    let Some(resync) = spec.order.latest_resync() else {
-        return Ok(false);
-    };
-    let Some(data_type) = spec.resolved.layout()?.sequence_type else {
-        return Ok(false);
-    };
-    let encoder = SequenceEncoder::new(&data_type)?;
-    let event = encoder.encode(&json::scalar(&data_type, sequence)?)?;
-    let resync = encoder.encode(&json::scalar(&data_type, resync)?)?;
-    Ok(resync.row(0) >= event.row(0))
+/// Whether the latest resync of the table or of a source table is at or after a sequence.
+fn is_resynced_at(spec: &ReadSpec, source: Option<&str>, sequence: &Value) -> Result<bool> {
+    for resync in spec.order.latest_resyncs(source) {
+        let Some(data_type) = spec.resolved.layout()?.sequence_type else {
+            break;
+        };
+        let encoder = SequenceEncoder::new(&data_type)?;
+        let event = encoder.encode(&json::scalar(&data_type, sequence)?)?;
+        if encoder.encode(&json::scalar(&data_type, resync)?)?.row(0) >= event.row(0) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }

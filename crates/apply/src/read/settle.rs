@@ -117,7 +117,13 @@ pub(crate) fn settle(spec: &ReadSpec, mut summaries: Vec<ReadSummary>) -> Result
         has_events: all.events > 0,
     };
     let mut ddl = findings.recall_ddl(&spec.ddl, rows);
-    let evolved = match findings.follow_ddl(&spec.resolved, spec.order.latest_commit_ms()) {
+    let followed = findings.follow_ddl(&spec.resolved, spec.order.latest_commit_ms());
+    let renewed = || {
+        findings
+            .renew_returned(&spec.resolved)
+            .filter(|_| spec.snapshot.is_none())
+    };
+    let evolved = match followed.or_else(renewed) {
         Some(followed) => Some(followed),
         None => evolve(&spec.resolved, &findings, spec.first)
             .map_err(|e| explained(e, || hint.clone()))?,
@@ -160,8 +166,7 @@ pub(crate) fn settle(spec: &ReadSpec, mut summaries: Vec<ReadSummary>) -> Result
     {
         return read_converted(spec, conversion);
     }
-    all.truncates
-        .extend(advance.sweep.map(|sequence| sequence.to_string()));
+    all.add_truncates(advance.sweeps);
     let (stored, latest_ms) = (spec.stored.as_deref(), spec.order.latest_commit_ms());
     let mut columns = findings.column_warnings(stored, &spec.resolved, latest_ms);
     columns.extend_from_slice(&spec.conversion_warnings);
@@ -280,7 +285,9 @@ fn conclude(
             offsets: all.offsets,
         },
     };
-    Ok(Settlement::Settled(Box::new(settled.with_snapshot(spec)?)))
+    Ok(Settlement::Settled(Box::new(
+        settled.with_snapshot(spec, all.dumped_sources)?,
+    )))
 }
 
 /// The layout, if the spec's conditions compile against it.

@@ -1,12 +1,15 @@
 //! How the sources of a snapshot are read: every row gets the snapshot's sequence.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use arrow::array::new_null_array;
 use serde::{Deserialize, Serialize};
 use tidegate_change::sequence::{SequenceBytes, SequenceEncoder};
 use tidegate_change::source::InputOrder;
-use tidegate_change::spec::{AbsentFields, ResolvedSpec, SourceFormat, TableLayout, TableMode};
+use tidegate_change::spec::{
+    AbsentFields, Dialect, ResolvedSpec, SOURCE_TABLE, SourceFormat, TableLayout, TableMode,
+};
 use tidegate_change::{Code, Error, Result, Snapshot, Warning, WarningCode, json};
 use tidegate_decode::{Chunks, DecodePlan};
 
@@ -33,6 +36,15 @@ pub struct SnapshotRead {
 impl ReadSpec {
     pub(crate) fn known_rows(&self) -> Option<&KnownRows> {
         self.snapshot.as_ref()?.known.as_deref()
+    }
+
+    /// The position of the source table among the keys, if the batch resyncs a merged table. A mirror sets its own limits.
+    pub(super) fn resyncs_by_source(&self, layout: &TableLayout) -> Option<usize> {
+        let spec = &self.resolved.spec;
+        let is_resync = self.snapshot.is_some() && spec.mode == TableMode::Cdc;
+        layout
+            .source_key()
+            .filter(|_| is_resync && spec.source.format != SourceFormat::Postgres)
     }
 
     /// For `mode: snapshot`: sets the columns that the export lacks to NULL (R-P5), and checks the scope (R-P8).
@@ -171,8 +183,13 @@ fn missing_columns(
 }
 
 impl Settled {
-    /// Adds the snapshot's sequence, and for a resync the truncate at that position.
-    pub(super) fn with_snapshot(mut self, spec: &ReadSpec) -> Result<Self> {
+    /// Adds the snapshot's sequence, and for a resync the truncate at that position. In a merged table, that reaches only the
+    /// `dumped` source tables.
+    pub(super) fn with_snapshot(
+        mut self,
+        spec: &ReadSpec,
+        dumped: BTreeSet<String>,
+    ) -> Result<Self> {
         let Some(snapshot) = &spec.snapshot else {
             return Ok(self);
         };
@@ -199,6 +216,7 @@ impl Settled {
                 self.counts.warnings.push(warning);
             }
         }
+        let is_by_source = spec.resyncs_by_source(&layout).is_some();
         let data_type = layout.sequence_type.ok_or_else(|| {
             let message = format!(
                 "table {}: the type of --snapshot-position is unknown until the first change event",
@@ -210,12 +228,33 @@ impl Settled {
         let sequence = json::value_at(&snapshot.given.sequence(table, &data_type)?, 0)?;
         self.truncates.clear();
         self.source_truncates.clear();
-        if table.mode == TableMode::Cdc {
+        self.snapshot_scope.clone_from(&snapshot.given.scope);
+        self.scope_dialect = snapshot.given.scope_dialect;
+        if is_by_source {
+            if dumped.is_empty() {
+                let message = format!(
+                    "table {}: the dump has no row, so it names no source table",
+                    table.name
+                );
+                return Err(Error::new(Code::InvalidArgument, message).with_hint(format!(
+                    "to remove the rows of a source table, use SQL's DELETE with a condition on {SOURCE_TABLE}"
+                )));
+            }
+            let names = Vec::from_iter(
+                dumped
+                    .iter()
+                    .map(|name| format!("'{}'", name.replace('\'', "''"))),
+            );
+            self.snapshot_scope = Some(format!("{SOURCE_TABLE} IN ({})", names.join(", ")));
+            self.scope_dialect = Some(Dialect::Legacy);
+            self.source_truncates = dumped
+                .into_iter()
+                .map(|name| (name, sequence.to_string()))
+                .collect();
+        } else if table.mode == TableMode::Cdc {
             self.truncates.insert(sequence.to_string());
         }
         self.snapshot = sequence;
-        self.snapshot_scope.clone_from(&snapshot.given.scope);
-        self.scope_dialect = snapshot.given.scope_dialect;
         self.is_correction = snapshot.given.is_correction;
         Ok(self)
     }

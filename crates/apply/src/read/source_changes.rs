@@ -41,17 +41,12 @@ pub(super) fn follow(
     for warning in shape {
         all.warnings.push(warning);
     }
-    for (warning, sequence) in effects.warnings {
-        if let Some(warning) = resyncs::of_ddl(spec, warning, sequence.as_ref())? {
+    for (warning, source, sequence) in effects.warnings {
+        if let Some(warning) = resyncs::of_ddl(spec, (warning, &source), sequence.as_ref())? {
             all.warnings.push(warning);
         }
     }
-    for (source, sequence) in effects.truncates {
-        match source {
-            Some(source) => all.source_truncates.insert((source, sequence.to_string())),
-            None => all.truncates.insert(sequence.to_string()),
-        };
-    }
+    all.add_truncates(effects.truncates);
     Ok(())
 }
 

@@ -149,7 +149,7 @@ impl ReadSpec {
         let erased = Ledger::load_if_any(&work.root, &work.snapshot).await?;
         let dated = work.sources.iter().filter(|_| erased.is_some());
         let written_ms = dated.map(|source| source.written_ms).collect();
-        let spec = Self {
+        let mut spec = Self {
             erased: erased.map(Arc::new),
             written_ms,
             mask_secret: fingerprint.flatten(),
@@ -173,6 +173,9 @@ impl ReadSpec {
             accepted: can_stop(work).then(|| work.accepted.clone()),
             ..Self::new(work.resolved.clone(), &work.snapshot).for_batch(work)?
         };
+        if work.keeps_order {
+            spec.order.upgrade(&work.resolved.spec, &spec.ddl);
+        }
         super::blank_snapshot::require_content(work).await?;
         spec.with_captured_sequence(work)
     }

@@ -69,6 +69,9 @@ pub(crate) struct ReadSummary {
     /// Those of single source tables, each after its table's name.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub source_truncates: BTreeSet<(String, String)>,
+    /// The source tables that have rows in the dump of a merged table.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub dumped_sources: BTreeSet<String>,
     #[serde(
         default,
         skip_serializing_if = "super::privacy::erased::LedgerChanges::is_empty"
@@ -126,6 +129,16 @@ impl RefusedEvent {
 }
 
 impl ReadSummary {
+    /// Adds truncates of the whole table, or of single source tables.
+    pub(super) fn add_truncates(&mut self, truncates: Vec<(Option<String>, serde_json::Value)>) {
+        for (source, sequence) in truncates {
+            match source {
+                Some(source) => self.source_truncates.insert((source, sequence.to_string())),
+                None => self.truncates.insert(sequence.to_string()),
+            };
+        }
+    }
+
     /// Nothing read yet.
     pub(crate) fn new(source: u32) -> Self {
         Self {
@@ -249,6 +262,7 @@ impl ReadSummary {
         self.erased.merge(other.erased);
         self.truncates.extend(other.truncates);
         self.source_truncates.extend(other.source_truncates);
+        self.dumped_sources.extend(other.dumped_sources);
         if let Some(own) = other.refused
             && self
                 .refused

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 use tidegate_change::source::{InputOrder, TieChecks};
-use tidegate_change::spec::{SourceFormat, TableLayout, TableMode};
+use tidegate_change::spec::{SourceFormat, TableLayout, TableMode, Ties};
 use tidegate_change::{Result, WarningCode, Warnings};
 use tidegate_decode::is_load_file;
 use tidegate_delta::Domain;
@@ -30,6 +30,12 @@ pub(super) fn input_order(work: &Work) -> Option<InputOrder> {
     // Only a corrected export, or another scope, repeats a snapshot's version.
     if spec.mode == TableMode::Snapshot {
         return Some(InputOrder::Unordered);
+    }
+    // Two rows of one commit of a Delta source have no order, and nothing there keeps keys unique.
+    let is_by_commit = spec.source.format == SourceFormat::Delta && spec.sequence_by.is_none();
+    if is_by_commit && spec.follows_changes() && work.keeps_order && work.source_snapshot.is_none()
+    {
+        return (spec.ties != Some(Ties::GreatestValue)).then_some(InputOrder::Unordered);
     }
     // A resync has its own rule (R-P7). A Delta source sends a rewritten row as a delete and an insert in any order.
     let uses_order = spec.follows_changes()

@@ -6,7 +6,8 @@ use serde::{Deserialize, Serialize};
 
 use super::layout::ResolvedColumn;
 use super::{
-    ColumnSpec, IgnoreNull, OneOrMany, ResolvedSpec, SOURCE_TABLE, SourceFormat, TableSpec,
+    ColumnSpec, IgnoreNull, OneOrMany, ResolvedSpec, SOURCE_TABLE, SourceFormat, TableMode,
+    TableSpec,
 };
 use crate::{Code, Error, Result, types};
 
@@ -150,6 +151,18 @@ impl TableSpec {
         ];
         let mut settings = settings.into_iter();
         settings.find_map(|(setting, uses)| uses.then_some(setting))
+    }
+
+    /// Whether the table has each row's source table in a column.
+    #[must_use]
+    pub fn is_merged(&self) -> bool {
+        let is_source = |name: &String| name == SOURCE_TABLE;
+        match self.mode {
+            TableMode::Append => {
+                self.declares(SOURCE_TABLE) || self.source.metadata_columns.values().any(is_source)
+            }
+            _ => self.keys.iter().any(is_source),
+        }
     }
 
     /// Whether `schema` lists the column.

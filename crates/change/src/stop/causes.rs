@@ -33,6 +33,7 @@ impl CauseKind {
             | WarningCode::OffsetOrder
             | WarningCode::PartialRecord
             | WarningCode::RepeatedExport
+            | WarningCode::StaleSnapshotPosition
             | WarningCode::StaleValues => Some(Self::Event),
             WarningCode::CompactedDeletes
             | WarningCode::IncompleteHistory

@@ -37,7 +37,7 @@ crate::codes::documented_codes! {
     ColumnNotFilled = "COLUMN_NOT_FILLED";
     /// The dump of a resync lacks a column, whose stored values were kept.
     ColumnNotResynced = "COLUMN_NOT_RESYNCED";
-    /// Within one batch, the source's DDL gave a column's name to another column, so rows would keep the earlier values.
+    /// The source gave a column's name to another column, so rows would keep the earlier values.
     /// It stops the table. Accept it, and snapshot the source table again with `source.on_resnapshot: sync`.
     ColumnReused = "COLUMN_REUSED";
     /// The first column of a CSV file has values but no name, or an undeclared Parquet column has a type that Delta lacks.
@@ -47,6 +47,9 @@ crate::codes::documented_codes! {
     /// A new field has the position of a missing column, or almost its name. It stops the table until you rename the
     /// column, map the field with `source.columns`, or add it as another column.
     ColumnSplit = "COLUMN_SPLIT";
+    /// A mirror leaves out a new column, because the pipeline file hides a name that no source column has, and a migration
+    /// may have renamed that. Hide the column, or allow it, which copies the table again.
+    ColumnWithheld = "COLUMN_WITHHELD";
     /// The table was behind a compacted topic for longer than `delete.retention.ms`, so deleted rows may remain. It
     /// [stops](../kafka.md#gaps-and-resets) a table with a key, unless Tidegate lacks `DescribeConfigs` and only assumes
     /// compaction.
@@ -131,7 +134,7 @@ crate::codes::documented_codes! {
     /// The insert of a key change arrived before the old key's delete, so its unchanged values may be NULL or stale.
     /// It clears by itself when the delete arrives. If it stays, check that every partition or file is read.
     KeyChangePending = "KEY_CHANGE_PENDING";
-    /// The source's primary key gained a column that `keys` lacks, so rows would overwrite each other. It stops the
+    /// The source's primary key has a new column that `keys` lacks, so rows would overwrite each other. It stops the
     /// table. Load a table with the new key from a new snapshot.
     KeyExtended = "KEY_EXTENDED";
     /// A mirror's role may not use the schema of a key's type, which slows down copies and verification. Earlier
@@ -154,8 +157,8 @@ crate::codes::documented_codes! {
     /// A commit wrote small files to many partitions. A table with `cluster_by` instead lets readers skip files without
     /// that cost. Each table gets this warning only once.
     ManyPartitions = "MANY_PARTITIONS";
-    /// `mask` names a column that the table does not have. Check its spelling. If a stored column has almost that name, the
-    /// table stops instead.
+    /// `mask` names a column that the table does not have. Check its spelling. The table stops instead if the mask is
+    /// only its own, or if a stored column has almost that name.
     MaskUnused = "MASK_UNUSED";
     /// A mirror was asked to resume, but only commands run it. Store it on a node to start it there.
     MirrorNotStored = "MIRROR_NOT_STORED";
@@ -163,8 +166,8 @@ crate::codes::documented_codes! {
     /// partition. Use binlog positions, or read the topic itself. Or changes were resent or late around lone tombstones;
     /// snapshot the table again.
     Misordered = "MISORDERED";
-    /// A PostgreSQL publication includes future tables or partitions, but its event trigger is missing, disabled or
-    /// outdated, so the database may reject updates. Run the SQL that `tidegate pipeline events -o json` shows.
+    /// The event trigger of a PostgreSQL publication is missing, disabled or outdated, so the database may reject
+    /// updates of a table without a primary key. Run the SQL that `tidegate pipeline events -o json` shows.
     MissingEventTrigger = "MISSING_EVENT_TRIGGER";
     /// A file lacks a column of the delete or truncate condition.
     MissingOperationColumn = "MISSING_OPERATION_COLUMN";
@@ -226,13 +229,13 @@ crate::codes::documented_codes! {
     /// Write them again under a new checkpoint or `batch_id`. Any client also gets this warning if the secret of a table's
     /// input digests was lost, because Tidegate then cannot compare a repeated batch with the first one.
     ReplayMismatch = "REPLAY_MISMATCH";
-    /// A snapshot under `on_resnapshot: sync` is incomplete. Or a table with several sources got another snapshot, which may
-    /// be the first of a new source.
+    /// A snapshot under `on_resnapshot: sync` is incomplete. Or a table whose sources share one key got another snapshot,
+    /// which may be the first of a new source.
     Resnapshot = "RESNAPSHOT";
     /// The row ids of a mirrored table without a key were computed from hidden values, which can be guessed from them.
     /// Drop the table to copy it again.
     RevealingRowId = "REVEALING_ROW_ID";
-    /// The source removed rows without events, as by dropping a partition, and the table cannot tell which. It stops the
+    /// The source removed rows without events, as by dropping a partition or by swapping tables. It stops the
     /// table until you resync it at the position that the hint names.
     RowsRemain = "ROWS_REMAIN";
     /// A scoped snapshot replaced rows of another scope. If both scopes have those keys, `keys` needs the scope's
@@ -252,8 +255,8 @@ crate::codes::documented_codes! {
     SharedIcebergLocation = "SHARED_ICEBERG_LOCATION";
     /// In a MongoDB collection, one `_id` was inserted twice without a delete. Set `source.shard_key`.
     SharedKey = "SHARED_KEY";
-    /// A mirror was copied again from another database, and did not drop its replication slot in the first one. The slot
-    /// retains WAL until you run the SQL in the message.
+    /// A mirror did not drop its replication slot, because it was copied again from another database, or was dropped
+    /// with `--force`. The slot retains WAL until you follow the message.
     SlotLeftBehind = "SLOT_LEFT_BEHIND";
     /// Batches download the rows that they replace, because the table does not fit in the disk caches. Raise
     /// `stores.cache.size`, add workers, or commit less often.
@@ -274,10 +277,11 @@ crate::codes::documented_codes! {
     /// Data files from release 0.3.0 may have pages of several zstd frames, which Velox cannot read. Run `tidegate
     /// optimize TABLE --full`, then acknowledge the warning. Only the table shows it.
     SplitPages = "SPLIT_PAGES";
-    /// A Delta source changed a column's values without feed rows, and the table cannot read all rows again. It stops the
-    /// table. Drop the table to reload it.
+    /// A Delta source changed a column's values without feed rows, and the table cannot read all rows again. Or a tenant
+    /// added a column with another default than the others. It stops the table, and the hint says how to load those rows again.
     StaleValues = "STALE_VALUES";
-    /// The table was already resynced or truncated at or after this position, so its rows were kept.
+    /// The table was already resynced or truncated after the position of a dump, which would replace none of its rows. It
+    /// stops the table. Use a greater position.
     StaleSnapshotPosition = "STALE_SNAPSHOT_POSITION";
     /// Numbers, booleans, arrays or objects were stored as text, because their column or nested field already holds
     /// strings. Cast it in queries, or declare its type and reload the table.
@@ -349,6 +353,9 @@ crate::codes::documented_codes! {
     /// A materialized view is behind, because one of its inputs is not ready or not refreshed. A query of a `waiting` view
     /// also warns.
     ViewWaiting = "VIEW_WAITING";
+    /// PostgreSQL rejects your application's updates and deletes of a published table, because it has no replica
+    /// identity. Run the SQL in the message.
+    WritesRejected = "WRITES_REJECTED";
     /// A file looks like another `source.format`.
     WrongFormat = "WRONG_FORMAT";
 }

@@ -25,7 +25,7 @@ pub(super) fn is_added(field: &str) -> bool {
 /// The added fields that are read from CSV and Parquet files.
 pub(super) fn control_columns() -> Vec<String> {
     let source = "connector db schema table snapshot ts_ms txid sequence lsn gtid file pos row server_id commit_lsn \
-        change_lsn event_serial_no commit_scn scn rs_id ssn";
+        change_lsn event_serial_no command_id commit_scn scn rs_id ssn";
     let source = source
         .split(' ')
         .flat_map(|name| [format!("__{name}"), format!("__source_{name}")]);

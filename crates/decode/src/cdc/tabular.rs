@@ -337,11 +337,13 @@ impl Reader<'_> {
         if !self.tables.select(&source).is_taken() {
             return Ok(Err(Skip::Other("other_table")));
         }
+        let name = source_table(self.plan, &record, &source);
         let position = entry.map(|mut entry| {
             entry.set_operation(operation);
-            self.tracker.position(&entry, (&place, None), || {
-                digests(self.plan, values, row, operation)
-            })
+            self.tracker
+                .position((&entry, name.as_deref()), (&place, None), || {
+                    digests(self.plan, values, row, operation)
+                })
         });
         let Ok(position) = position.transpose() else {
             return Ok(Err(Skip::Other("superseded")));
@@ -359,7 +361,6 @@ impl Reader<'_> {
                 })
             })?;
         }
-        let name = source_table(self.plan, &record, &source);
         for (planned, column) in &mut self.metadata {
             let commit_micros = entry.and_then(|entry| entry.commit_micros);
             match planned.metadata.and_then(|field| {
@@ -415,8 +416,12 @@ impl Reader<'_> {
                 .source
                 .as_ref()
                 .and_then(|source| plain(source.table));
+            let name = record
+                .source
+                .as_ref()
+                .and_then(|source| source_table(self.plan, record, source));
             self.tracker
-                .observe_first_row(entry, dms::segment_of(file, table));
+                .observe_first_row(entry, name.as_deref(), dms::segment_of(file, table));
         }
     }
 

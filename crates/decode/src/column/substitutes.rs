@@ -12,10 +12,12 @@ use super::{Column, Notes, Scalar, Values};
 /// which other tools use, have a greater magnitude.
 pub(crate) const INFINITE_TIME: u64 = 9_223_372_036_825_200_000;
 
-/// How spellings of `infinity` start: Debezium's dates as days and as text, its timestamp as text, DuckDB's date, and the
-/// last day in a zone west of UTC.
-const AFTER_ALL: [&str; 6] = [
+/// How spellings of `infinity` start: Debezium's dates as days and as text, from 3.7 and before it, its timestamp as text,
+/// DuckDB's date, and the last day in a zone west of UTC.
+const AFTER_ALL: [&str; 8] = [
     "infinity",
+    "2146033979",
+    "+5877611-06-21",
     "-2147472692",
     "-5877611-06-21",
     "+294247-01-10t04:00:25",

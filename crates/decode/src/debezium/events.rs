@@ -84,7 +84,6 @@ impl Decoder<'_> {
                 .refuse_field(place, Some("schema"), "failed to parse the row's schema");
             return Ok(());
         };
-        self.observe_outline(record, binding.as_deref());
         if self.plan.notes_field_order
             && let Some(row) = &record.after
         {
@@ -93,18 +92,25 @@ impl Decoder<'_> {
         if let Some((sampler, row)) = self.fields.sampler.as_mut().zip(record.after.as_ref()) {
             sampler.add_json(&row.slots);
         }
+        let name = record
+            .source
+            .as_ref()
+            .and_then(|source| source_table(self.plan, record, source));
         let digests = || record.digests(operation, self.plan);
         // By reference from here on: both are large.
         let position = entry.as_mut().map(|entry| {
             entry.set_operation(operation);
             let topic = || plain(record.topic);
             let topic = entry.kind.is_dated().then(topic).flatten();
-            self.tracker.position(entry, (&place, topic), digests)
+            self.tracker
+                .position((entry, name.as_deref()), (&place, topic), digests)
         });
         let Ok(position) = position.as_ref().map(|own| own.as_ref()).transpose() else {
             self.rows.other.count("superseded");
             return Ok(());
         };
+        let point = || Some((position?.epoch, entry.as_ref()?.offset()?));
+        self.observe_outline(record, binding.as_deref(), name.as_deref(), point);
         let raised = self.track_own(record, operation, position);
         let position = raised.as_ref().or(position);
         if operation == SourceOperation::Update && record.before.is_none() {
@@ -113,7 +119,6 @@ impl Decoder<'_> {
         let (before, after) = (record.before.take(), record.after.take());
         let source = record.source.as_ref();
         let source = source.ok_or_else(|| Error::internal("a change has no source"))?;
-        let name = source_table(self.plan, record, source);
         let context = Context {
             record,
             source,

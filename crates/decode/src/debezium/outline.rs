@@ -2,31 +2,81 @@
 //!
 //! Names are read only where a cheap comparison with the previous record shows that they may have changed.
 
+use std::collections::HashMap;
+
 use tidegate_change::spec::SourceFormat;
 
 use super::decoder::Decoder;
 use super::image::unwrapped;
 use super::record::{Record, RowFields};
 use super::schema::Binding;
+use crate::evolve::outlines::{LogPoint, RowOutline};
 use crate::scan::Raw;
+
+/// Which columns a row had, and how many other fields.
+type RowColumns = (Vec<bool>, usize);
 
 /// The outline of the last record whose names were read.
 #[derive(Debug, Default)]
 pub(super) struct LastOutline {
-    /// Which columns its row had, and how many other fields.
-    row: Option<(Vec<bool>, usize)>,
+    row: Option<RowColumns>,
+    /// The same for each source table of a merged table.
+    rows: HashMap<String, RowColumns>,
     /// The number of commas in its key.
     key: Option<usize>,
+    /// Whether the chunk spells out a NULL. Some writers omit those fields, so that their absence means nothing.
+    has_nulls: Option<bool>,
+}
+
+fn is_debezium(format: SourceFormat) -> bool {
+    matches!(format, SourceFormat::Debezium | SourceFormat::DebeziumFlat)
+}
+
+/// Whether JSON text has a member that is null. Inside a string, the quote before it would be escaped.
+fn has_null_member(text: &str) -> bool {
+    memchr::memmem::find_iter(text.as_bytes(), "null").any(|at| {
+        let name = text[..at]
+            .trim_end()
+            .strip_suffix(':')
+            .and_then(|rest| rest.trim_end().strip_suffix('"'));
+        name.is_some_and(|name| !name.ends_with('\\'))
+    })
 }
 
 impl Decoder<'_> {
+    /// `source` is the record's source table, and `point` gives its position.
     #[inline]
-    pub(super) fn observe_outline(&mut self, record: &Record<'_>, binding: Option<&Binding>) {
+    pub(super) fn observe_outline(
+        &mut self,
+        record: &Record<'_>,
+        binding: Option<&Binding>,
+        source: Option<&str>,
+        point: impl FnOnce() -> Option<LogPoint>,
+    ) {
         let Some(row) = &record.after else {
             return;
         };
-        if self.outline.row.is_none() || self.plan.lists_all_fields {
-            self.observe_row(record, row, binding);
+        let change = &self.plan.change;
+        let source = source.filter(|_| change.rules.by_source);
+        let last = source.map_or(self.outline.row.as_ref(), |source| {
+            self.outline.rows.get(source)
+        });
+        let is_known = last.is_some_and(|(columns, others)| {
+            let is_examined = self.plan.lists_all_fields || is_debezium(change.source.format);
+            !is_examined
+                || (*others == row.unknown.len()
+                    && row
+                        .slots
+                        .iter()
+                        .map(Option::is_some)
+                        .eq(columns.iter().copied()))
+        });
+        // Protobuf omits what is NULL.
+        let is_whole = !record.is_partial
+            && !change.holds_documents
+            && binding.is_none_or(|own| !own.is_message);
+        if is_whole && !is_known {
+            self.observe_row(row, binding, source, point());
         }
         if let Some(key) = record.key {
             let commas = Some(memchr::memchr_iter(b',', key.0.as_bytes()).count());
@@ -36,29 +86,53 @@ impl Decoder<'_> {
         }
     }
 
-    fn observe_row(&mut self, record: &Record<'_>, row: &RowFields<'_>, binding: Option<&Binding>) {
-        use SourceFormat::{Canal, Debezium, DebeziumFlat, Flat, Maxwell};
-        // The other formats, and Protobuf, may omit what is NULL or unchanged.
-        let format = self.plan.change.source.format;
-        let is_whole = matches!(format, Debezium | DebeziumFlat | Maxwell | Canal | Flat)
-            && !record.is_partial
-            && !self.plan.change.holds_documents
-            && binding.is_none_or(|own| !own.is_message);
-        let columns = || row.slots.iter().map(Option::is_some);
-        let is_known = |(last, others): &(Vec<bool>, usize)| {
-            *others == row.unknown.len() && columns().eq(last.iter().copied())
+    #[cold]
+    fn observe_row(
+        &mut self,
+        row: &RowFields<'_>,
+        binding: Option<&Binding>,
+        source: Option<&str>,
+        at: Option<LogPoint>,
+    ) {
+        let keeps_nulls = is_debezium(self.plan.change.source.format)
+            && *self
+                .outline
+                .has_nulls
+                .get_or_insert_with(|| has_null_member(self.text));
+        let columns = (
+            row.slots.iter().map(Option::is_some).collect(),
+            row.unknown.len(),
+        );
+        let last = match source {
+            Some(source) => self.outline.rows.insert(source.to_owned(), columns),
+            None => self.outline.row.replace(columns),
         };
-        if !is_whole || self.outline.row.as_ref().is_some_and(is_known) {
+        if last.is_some() && !keeps_nulls && !self.plan.lists_all_fields {
             return;
         }
-        self.outline.row = Some((columns().collect(), row.unknown.len()));
+
         let mut names = Vec::new();
         let scanned = row.text.members(|name, _| {
             names.push(name.decode()?);
             Ok(())
         });
-        if scanned.is_ok() {
+        // The decoder reports a malformed row.
+        if scanned.is_err() {
+            return;
+        }
+        if source.is_none() {
             self.fields.observe_fields(&names);
+        }
+        if source.is_some() || keeps_nulls {
+            let outline = RowOutline {
+                source: source.unwrap_or_default().to_owned(),
+                fields: self.fields.column_names(&names),
+                at: at.filter(|_| keeps_nulls),
+                defaults: binding
+                    .filter(|_| source.is_some())
+                    .map(|binding| binding.defaults.clone()),
+            };
+            self.fields.shape.add_outline(outline);
         }
     }
 
@@ -67,9 +141,7 @@ impl Decoder<'_> {
         let (plan, text) = (self.plan, unwrapped(key));
         let format = plan.change.source.format;
         // Only Debezium's record key is the primary key.
-        if !matches!(format, SourceFormat::Debezium | SourceFormat::DebeziumFlat)
-            || plan.change.holds_documents
-        {
+        if !is_debezium(format) || plan.change.holds_documents {
             return;
         }
         let Ok(image) = self.key_image(Raw(&text), None) else {

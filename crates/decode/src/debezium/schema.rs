@@ -30,7 +30,7 @@ pub(crate) struct Binding {
     /// Their names.
     pub(crate) unknown_names: HashSet<Box<str>>,
     /// The defaults of fields, as a spec declares them.
-    defaults: Vec<(String, Value)>,
+    pub(super) defaults: Vec<(String, Value)>,
     /// Whether the row is a flat Protobuf message. Unlike a source table's row, it also sets the columns that it lacks.
     pub(crate) is_message: bool,
 }

@@ -29,6 +29,7 @@ pub(crate) struct SourceBlock<'a> {
     pub(crate) commit_lsn: Option<Raw<'a>>,
     pub(crate) change_lsn: Option<Raw<'a>>,
     pub(crate) event_serial_no: Option<Raw<'a>>,
+    pub(crate) command_id: Option<Raw<'a>>,
     pub(crate) commit_scn: Option<Raw<'a>>,
     pub(crate) scn: Option<Raw<'a>>,
     pub(crate) ssn: Option<Raw<'a>>,
@@ -97,6 +98,7 @@ impl<'a> SourceBlock<'a> {
             "commit_lsn" => |block| &mut block.commit_lsn,
             "change_lsn" => |block| &mut block.change_lsn,
             "event_serial_no" => |block| &mut block.event_serial_no,
+            "command_id" => |block| &mut block.command_id,
             "commit_scn" => |block| &mut block.commit_scn,
             "scn" => |block| &mut block.scn,
             "ord" => |block| &mut block.ord,
@@ -168,6 +170,7 @@ impl<'a> SourceBlock<'a> {
         entry.row = whole(self.row).unwrap_or(0);
         entry.row_restarts = connector == "mariadb";
         entry.ordinal = whole(self.ordinal);
+        entry.command = whole(self.command_id);
         entry.commit_micros = self.commit_micros();
         entry.server = whole(self.server_id);
         Some(entry)

@@ -9,6 +9,7 @@ use tidegate_change::source::SourceOperation;
 use tidegate_change::spec::ColumnChange;
 
 use super::definition::{Fill, Retyped};
+use super::outlines::KnownOutlines;
 use super::statement::{self, Effects, TableChange};
 use crate::debezium::{Record, SourceBlock};
 use crate::findings::FoundAt;
@@ -27,6 +28,9 @@ pub(crate) struct Announcements {
     /// When earlier batches saw columns dropped or renamed. Only the node that settles has it.
     #[serde(skip)]
     pub(super) removed: BTreeMap<String, i64>,
+    /// The columns that each source table had before the batch.
+    #[serde(skip)]
+    pub(super) outlines: KnownOutlines,
     /// Whether more changes wait for the table's first rows than it remembers.
     #[serde(skip)]
     pub(super) has_overflowed: bool,
@@ -42,6 +46,9 @@ pub(super) struct AnnouncedTable {
     /// The qualified name of the source table, or `database.*`. Empty in what earlier releases stored.
     #[serde(default)]
     pub name: String,
+    /// The other name in a rename, without its database.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub other: String,
     /// The sequence that a row event at the statement's log position would have.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sequence: Option<Value>,
@@ -58,6 +65,9 @@ pub(super) struct AnnouncedTable {
 pub(crate) struct Announced {
     pub change: ColumnChange,
     pub fill: Option<Fill>,
+    /// The qualified name of the source table, if it is one of several.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) table: Option<String>,
     pub(super) origin: Origin,
     pub time_ms: Option<i64>,
     pub at: FoundAt,
@@ -102,7 +112,8 @@ impl Announcements {
         let table_change = |change, name: &[&str], origin| AnnouncedTable {
             change,
             name: record.qualified(name),
-            sequence: record.sequence(plan),
+            sequence: record.sequence(plan, &record.qualified(name)),
+            other: String::new(),
             statement: record.digest(),
             origin,
             time_ms,
@@ -111,16 +122,28 @@ impl Announcements {
         let column = |name: &String| plan.names.get(name).copied();
         let key: BTreeSet<_> = effects.key.iter().map(column).collect();
         let keys: BTreeSet<_> = plan.row_keys().map(Some).collect();
-        for (change, name) in effects.tables.iter().filter(|_| !is_snapshot) {
+        for (index, (change, name)) in effects.tables.iter().enumerate().filter(|_| !is_snapshot) {
+            // The two names of a rename are neighbours.
+            let other = match change {
+                TableChange::Renamed => effects.tables.get(index + 1),
+                TableChange::RenamedTo => effects.tables.get(index.wrapping_sub(1)),
+                _ => None,
+            };
+            let other = other
+                .and_then(|(_, name)| name.last().cloned())
+                .unwrap_or_default();
             let change = match *change {
                 TableChange::Key if keys.is_empty() || key == keys => continue,
                 TableChange::Key if key.is_superset(&keys) => TableChange::KeyExtended,
+                TableChange::Key if !key.is_subset(&keys) => TableChange::KeyReplaced,
                 other => other,
             };
             let name: Vec<&str> = name.iter().map(String::as_str).collect();
             let origin = record.origin(plan, &name);
-            self.tables
-                .extend(origin.map(|own| table_change(change, &name, own)));
+            self.tables.extend(origin.map(|own| AnnouncedTable {
+                other,
+                ..table_change(change, &name, own)
+            }));
         }
         // After a rename, Debezium lists both names.
         let mut names = record
@@ -144,15 +167,19 @@ impl Announcements {
         }
         let statement = Some(record.digest());
         let columns = effects.columns.into_iter();
-        self.columns.extend(columns.map(|(change, fill)| Announced {
-            change: ColumnChange {
-                statement: statement.clone(),
-                ..change
-            },
-            fill,
-            origin: origin.clone(),
-            time_ms,
-            at: at.clone(),
+        self.columns.extend(columns.map(|(change, fill)| {
+            Announced {
+                change: ColumnChange {
+                    statement: statement.clone(),
+                    ..change
+                },
+                fill,
+                table: (origin == Origin::OneOfSeveral && plan.change.rules.by_source)
+                    .then(|| record.qualified(&[name])),
+                origin: origin.clone(),
+                time_ms,
+                at: at.clone(),
+            }
         }));
     }
 }
@@ -259,7 +286,7 @@ impl<'a> DdlRecord<'a> {
     }
 
     /// None unless the log position orders the statement against every row event. Times are too coarse for that.
-    fn sequence(&self, plan: &DecodePlan) -> Option<Value> {
+    fn sequence(&self, plan: &DecodePlan, table: &str) -> Option<Value> {
         if !plan.change.sequence_by.is_empty() {
             return None;
         }
@@ -278,7 +305,10 @@ impl<'a> DdlRecord<'a> {
             }
         };
         entry.commit_micros = self.time().and_then(|own| own.as_i64()?.checked_mul(1000));
-        plan.change.rules.statement_sequence(&entry)
+        plan.change
+            .rules
+            .of_source(Some(table))
+            .statement_sequence(&entry)
     }
 
     /// The database, schema and table of a name in the statement. Where the record has them too, its spelling is used,

@@ -1,11 +1,14 @@
 //! The values that the source's `ADD COLUMN` gave to existing rows.
 
 use tidegate_change::spec::layout::ResolvedColumn;
-use tidegate_change::spec::{ColumnSpec, ResolvedSpec, SchemaEvolution, SourceFormat};
+use tidegate_change::spec::{
+    ChangeKind, ColumnSpec, ResolvedSpec, SchemaEvolution, SourceFormat, TableMode,
+};
 use tidegate_change::{Result, Warning, types};
 
 use super::announced::{Announced, Origin};
 use super::definition::Fill;
+use super::outlines::{is_shared, other_default};
 use super::{is_reserved, warnings};
 use crate::findings::Findings;
 use crate::names::same_name;
@@ -50,7 +53,11 @@ impl Findings {
             let (name, source) = (&current_name(next, own).to_owned(), &next.spec.source);
             let is_certain = match &own.origin {
                 Origin::Only => true,
-                Origin::OneOfSeveral => false,
+                // The first source table to add a column decides its default.
+                Origin::OneOfSeveral => own
+                    .table
+                    .as_ref()
+                    .is_some_and(|table| !is_shared(&self.ddl.outlines, table, name)),
                 Origin::Named(table) => self.tables.contains(table),
             };
             // Maxwell can omit NULLs, which would then take the default.
@@ -83,11 +90,31 @@ impl Findings {
 
     /// The warnings for the values that did not become defaults.
     pub(super) fn fill_warnings(&self, spec: &ResolvedSpec) -> Vec<Warning> {
-        let open = self.open_fills(spec, false).into_iter();
-        open.map(|(own, _)| {
-            warnings::not_filled(spec, current_name(spec, own)).at(own.at.to_string())
-        })
-        .collect()
+        let mut found = Vec::new();
+        let added = self
+            .ddl
+            .columns
+            .iter()
+            .filter(|own| own.change.kind == ChangeKind::Added);
+        for own in added.filter(|_| spec.spec.mode != TableMode::Append) {
+            let name = current_name(spec, own);
+            let column = spec.find_column(name).map(|known| &known.column);
+            if let Some((table, column)) = own.table.as_ref().zip(column)
+                && self.ddl.outlines.contains_key(table)
+                && !spec.spec.omits_column(name)
+                && (column.default.is_some() || is_shared(&self.ddl.outlines, table, name))
+            {
+                let value = own
+                    .fill
+                    .as_ref()
+                    .and_then(|fill| fill.value(&column.data_type().ok()?));
+                found.extend(other_default(spec, table, name, value.as_ref()));
+            }
+        }
+        for (own, _) in self.open_fills(spec, false) {
+            found.push(warnings::not_filled(spec, current_name(spec, own)).at(own.at.to_string()));
+        }
+        found
     }
 }
 

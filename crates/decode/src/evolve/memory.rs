@@ -9,6 +9,7 @@ use tidegate_change::Warning;
 use tidegate_change::spec::{ChangeKind, ResolvedSpec};
 
 use super::announced::{Announced, AnnouncedTable};
+use super::outlines::KnownOutlines;
 use super::shape::KnownShape;
 use super::statement::TableChange;
 use super::warnings;
@@ -31,9 +32,18 @@ pub struct DdlMemory {
     /// The drops and renames after which no table has taken the name yet.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     vacated: Vec<AnnouncedTable>,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) outlines: KnownOutlines,
     /// What the events showed instead of DDL.
     #[serde(flatten)]
     pub(super) shape: KnownShape,
+}
+
+impl DdlMemory {
+    /// The source tables whose events the table has had.
+    pub fn source_tables(&self) -> impl Iterator<Item = &String> {
+        self.shape.tables.iter()
+    }
 }
 
 /// How a batch relates to its table's rows.
@@ -52,6 +62,7 @@ impl Findings {
             removed: stored.removed.clone(),
             vacated: stored.vacated.clone(),
             shape: stored.shape.clone(),
+            outlines: stored.outlines.clone(),
             ..DdlMemory::default()
         };
         self.ddl.follows_rows = !rows.is_table_unwritten;
@@ -61,6 +72,7 @@ impl Findings {
         self.ddl.columns.retain(|own| !stored.columns.contains(own));
         self.ddl.columns.splice(..0, stored.columns.iter().cloned());
         self.ddl.removed.clone_from(&stored.removed);
+        self.ddl.outlines.clone_from(&stored.outlines);
         let columns = self.ddl.columns.iter();
         for own in columns.filter(|own| self.may_own(&own.origin)) {
             if rows.is_table_unwritten && !rows.has_events {
@@ -82,6 +94,7 @@ impl Findings {
                 TableChange::Dropped
                     | TableChange::Truncated
                     | TableChange::Partitions
+                    | TableChange::Replaced
                     | TableChange::Converted
             );
             only_affects_older_rows

@@ -3,7 +3,7 @@
 //! Each batch is compared with what the table remembers of the earlier ones. What a table had before it began to
 //! remember is never reported.
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 
 use serde::{Deserialize, Serialize};
 use tidegate_change::spec::{
@@ -12,6 +12,7 @@ use tidegate_change::spec::{
 use tidegate_change::{TableSpec, Warning};
 
 use super::memory::DdlMemory;
+use super::outlines::{KnownOutlines, RowOutline};
 use super::warnings;
 use crate::cdc::TableFilter;
 use crate::findings::{Findings, FoundAt};
@@ -19,6 +20,8 @@ use crate::names::same_name;
 
 /// Most source tables that are remembered. Beyond it, DDL about the others only warns.
 const TABLES_MAX: usize = 256;
+/// Most outlines of a batch. Only a writer that omits NULLs has more.
+const OUTLINES_MAX: usize = 4096;
 
 /// What some events show of their source table.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -28,6 +31,8 @@ pub(crate) struct SeenShape {
     pub(crate) tables: BTreeSet<String>,
     /// The successive lists of fields in whole rows. A field that has a column has that column's name.
     pub(crate) field_lists: Vec<Vec<String>>,
+    /// The same with their positions and source tables, for formats that have those. A merged table has only these.
+    pub(crate) outlines: Vec<RowOutline>,
     /// Whether a record's key had exactly the table's keys.
     pub(crate) has_equal_key: bool,
     /// A column that a record's key had in addition to them.
@@ -35,10 +40,26 @@ pub(crate) struct SeenShape {
 }
 
 impl SeenShape {
+    /// Adds an outline, unless it repeats the last one of its source table.
+    pub(crate) fn add_outline(&mut self, outline: RowOutline) {
+        let last = self
+            .outlines
+            .iter()
+            .rfind(|own| own.source == outline.source);
+        let is_repeat =
+            last.is_some_and(|last| last.fields == outline.fields && last.at <= outline.at);
+        if !is_repeat && self.outlines.len() < OUTLINES_MAX {
+            self.outlines.push(outline);
+        }
+    }
+
     pub(crate) fn merge(&mut self, next: Self) {
         self.tables.extend(next.tables);
         for list in next.field_lists {
             crate::privacy::push_order(&mut self.field_lists, list);
+        }
+        for outline in next.outlines {
+            self.add_outline(outline);
         }
         self.has_equal_key |= next.has_equal_key;
         self.extra_key = self.extra_key.take().or(next.extra_key);
@@ -97,8 +118,9 @@ impl Findings {
             found.extend(self.second_source(&after.spec, before.is_some(), known));
             found.extend(self.extended_key(known));
             if found.is_empty() {
-                found = self.replaced(&old, before.is_some(), after, known);
+                found = self.replaced(&old, before.is_some(), after, known, &memory.outlines);
             }
+            found.extend(self.outline_warnings(after, &mut memory.outlines));
         }
         found
     }
@@ -180,6 +202,7 @@ impl Findings {
         has_rows: bool,
         after: &ResolvedSpec,
         known: &mut KnownShape,
+        outlines: &KnownOutlines,
     ) -> Vec<Warning> {
         let spec = &after.spec;
         // The user has said that rows are partial, or that new fields do not matter.
@@ -192,7 +215,15 @@ impl Findings {
             .iter()
             .filter(|own| own.change.kind == ChangeKind::Dropped);
         let dropped = Vec::from_iter(dropped.map(|own| own.change.name.as_str()));
-        if is_exempt || (self.shape.field_lists.is_empty() && dropped.is_empty()) {
+        let merged = Vec::from_iter(
+            self.shape
+                .outlines
+                .iter()
+                .filter(|own| !own.source.is_empty()),
+        );
+        if is_exempt
+            || (self.shape.field_lists.is_empty() && merged.is_empty() && dropped.is_empty())
+        {
             return Vec::new();
         }
         let is_current = |name: &&str| !dropped.iter().any(|own| same_name(own, name));
@@ -205,18 +236,33 @@ impl Findings {
         previous.retain(is_current);
         let mut seen: HashSet<&str> = old.iter().chain(&previous).copied().collect();
         let mut found = Vec::new();
-        for list in &self.shape.field_lists {
+        let mut by_source = HashMap::new();
+        let lists = self.shape.field_lists.iter().map(|list| (None, list));
+        for (source, list) in lists.chain(merged.iter().map(|own| (Some(&own.source), &own.fields)))
+        {
+            let previous = match source {
+                None => &mut previous,
+                Some(source) => by_source.entry(source).or_insert_with(|| {
+                    let stored = outlines.get(source).into_iter().flat_map(|own| &own.fields);
+                    Vec::from_iter(
+                        stored
+                            .map(|name| current_name(after, name))
+                            .filter(is_current),
+                    )
+                }),
+            };
             let list = Vec::from_iter(list.iter().map(String::as_str).filter(is_current));
-            for (from, to) in replacements(&previous, &list) {
+            for (from, to) in replacements(previous, &list) {
                 if !seen.contains(to) && self.may_split(after, from, to) {
                     found.push(warnings::column_replaced(after, from, to, old));
                 }
             }
             seen.extend(&list);
-            previous = list;
+            *previous = list;
         }
-        known.fields = (!previous.is_empty() && previous != row_columns(after))
-            .then(|| previous.into_iter().map(str::to_owned).collect());
+        known.fields =
+            (merged.is_empty() && !previous.is_empty() && previous != row_columns(after))
+                .then(|| previous.into_iter().map(str::to_owned).collect());
         found
     }
 
@@ -245,7 +291,7 @@ fn row_columns(resolved: &ResolvedSpec) -> Vec<&str> {
         .collect()
 }
 
-fn current_name<'a>(resolved: &'a ResolvedSpec, name: &'a str) -> &'a str {
+pub(super) fn current_name<'a>(resolved: &'a ResolvedSpec, name: &'a str) -> &'a str {
     match resolved.column_changes.is_empty() {
         true => name,
         false => resolved.column_of_field(name).unwrap_or(name),

@@ -34,6 +34,10 @@ pub(super) enum TableChange {
     Renamed,
     /// Another table took its name.
     RenamedTo,
+    /// That table is no copy of an online migration, so it has other rows.
+    Replaced,
+    /// The new primary key has a column that the table's keys lack, and lacks one of them.
+    KeyReplaced,
     Truncated,
     /// Partitions were truncated, dropped or exchanged.
     Partitions,

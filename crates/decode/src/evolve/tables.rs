@@ -10,14 +10,15 @@ use super::shape::is_same_table;
 use super::statement::TableChange;
 use super::warnings;
 use crate::findings::Findings;
+use crate::names::same_name;
 
 /// The result of a batch's DDL about its source tables.
 #[derive(Debug, Default)]
 pub struct TableEffects {
     /// Sequences of truncates, each after its source table if the table's key has that.
     pub truncates: Vec<(Option<String>, Value)>,
-    /// What the table did not follow, each with its sequence if that is known.
-    pub warnings: Vec<(Warning, Option<Value>)>,
+    /// What the table did not follow, each with its source table, and its sequence if that is known.
+    pub warnings: Vec<(Warning, String, Option<Value>)>,
 }
 
 impl AnnouncedTable {
@@ -30,6 +31,25 @@ impl AnnouncedTable {
     }
 }
 
+/// Whether a table is the copy that an online migration of another has filled: that of gh-ost, pt-online-schema-change,
+/// Spirit, LHM, OnlineSchemaChange, Vitess or Alibaba's DMS. The tools shorten long names.
+fn is_shadow(name: &str, qualified: &str) -> bool {
+    let name = name.to_lowercase();
+    let table = qualified
+        .rsplit('.')
+        .next()
+        .unwrap_or(qualified)
+        .to_lowercase();
+    let is_marked = ["_gho", "_ogt", "_new", "_vrepl"]
+        .iter()
+        .any(|end| name.ends_with(end));
+    ["lhmn_", "__osc_new_", "_vt_"]
+        .iter()
+        .any(|start| name.starts_with(start))
+        || (name.starts_with('_') && (is_marked || name.len() == 64))
+        || (name.starts_with("tp_") && name.ends_with(&format!("_ogt_{table}")))
+}
+
 impl Findings {
     /// Turns a drop or rename into a truncate once a new table is created under the name.
     ///
@@ -38,13 +58,21 @@ impl Findings {
     pub(super) fn follow_names(&mut self, vacated: &mut Vec<AnnouncedTable>) {
         let mut all = std::mem::take(&mut self.ddl.tables);
         all.sort_by_key(|own| own.time_ms);
-        for own in all {
+        for mut own in all {
             match own.change {
                 TableChange::Dropped | TableChange::Renamed if self.may_own(&own.origin) => {
                     vacated.retain(|known| known.name != own.name);
                     vacated.push(own.clone());
                 }
-                TableChange::RenamedTo => vacated.retain(|known| !known.covers(&own.name)),
+                TableChange::RenamedTo => {
+                    let end = vacated.iter().rfind(|known| known.covers(&own.name));
+                    if end.is_some_and(|end| !same_name(&end.other, &own.other))
+                        && !is_shadow(&own.other, &own.name)
+                    {
+                        own.change = TableChange::Replaced;
+                    }
+                    vacated.retain(|known| !known.covers(&own.name));
+                }
                 TableChange::Created => {
                     let end = vacated.iter().rfind(|known| known.covers(&own.name));
                     if let Some(end) = end.cloned() {
@@ -114,16 +142,20 @@ impl Findings {
                 }
                 None if is_truncate && self.ddl.has_truncates => {}
                 None => {
-                    let is_damage =
-                        is_certain && !(keeps_rows && own.change == TableChange::Partitions);
-                    let warning =
-                        warnings::table_changed(own.change, is_damage, sequence, spec.mode);
+                    let is_damage = is_certain
+                        && !(keeps_rows
+                            && matches!(
+                                own.change,
+                                TableChange::Partitions | TableChange::Replaced
+                            ));
+                    let warning = warnings::table_changed(own.change, is_damage, sequence, spec);
                     let warning = warning.map(|mut warning| {
                         let is_event = warning.is(WarningCode::RowsRemain);
                         warning.subject = is_event.then(|| own.statement.clone());
                         warning.at(own.at.to_string())
                     });
-                    let dated = warning.map(|warning| (warning, sequence.cloned()));
+                    let dated =
+                        warning.map(|warning| (warning, own.name.clone(), sequence.cloned()));
                     effects.warnings.extend(dated);
                 }
             }

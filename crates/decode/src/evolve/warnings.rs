@@ -8,10 +8,13 @@ use tidegate_change::spec::layout::ResolvedColumn;
 use tidegate_change::spec::{
     ChangeKind, ColumnChange, ResolvedSpec, SchemaEvolution, SourceFormat, TableMode,
 };
-use tidegate_change::{Error, Warning, WarningCode};
+use tidegate_change::{Error, TableSpec, Warning, WarningCode};
 
 use super::statement::TableChange;
 use crate::findings::Findings;
+
+const NEW_KEY: &str = "create a table with the new key, and snapshot the source again";
+pub(super) const SNAPSHOT_AGAIN: &str = "continue, and then take a new snapshot with `source.on_resnapshot: sync`, which replaces all rows";
 
 impl Findings {
     /// The warnings of a batch that settled on `after`. `before` is the stored spec, or None in the first batch.
@@ -224,11 +227,18 @@ pub(super) fn table_changed(
     change: TableChange,
     is_damage: bool,
     sequence: Option<&Value>,
-    mode: TableMode,
+    spec: &TableSpec,
 ) -> Option<Warning> {
     let message = match change {
         TableChange::Created => return None,
         TableChange::KeyExtended if is_damage => return Some(key_extended()),
+        TableChange::KeyReplaced if is_damage => {
+            let cause = "the source has another primary key, so rows that share this table's `keys` would replace each other";
+            return Some(Warning::new(WarningCode::KeyExtended, cause).with_remedy(NEW_KEY));
+        }
+        TableChange::Replaced => {
+            "another table took the source table's name, which sends no row events"
+        }
         TableChange::Dropped => {
             "the source table was dropped, and its rows remain here until the source creates it again; otherwise drop \
              this table"
@@ -240,7 +250,7 @@ pub(super) fn table_changed(
         TableChange::Truncated => {
             "a source table was truncated or created again, and this table cannot tell which of its rows are gone"
         }
-        TableChange::Key | TableChange::KeyExtended => {
+        TableChange::Key | TableChange::KeyExtended | TableChange::KeyReplaced => {
             "the source table's primary key changed; if this table's `keys` are no longer unique, create a table with \
              the new key, and snapshot the source again"
         }
@@ -253,7 +263,10 @@ pub(super) fn table_changed(
         }
     };
     let warning = |code| Warning::new(code, message);
-    let removes_rows = matches!(change, TableChange::Truncated | TableChange::Partitions);
+    let removes_rows = matches!(
+        change,
+        TableChange::Truncated | TableChange::Partitions | TableChange::Replaced
+    );
     if !removes_rows {
         return Some(warning(WarningCode::SourceDdl));
     }
@@ -263,7 +276,7 @@ pub(super) fn table_changed(
         WarningCode::SourceDdl
     };
     let keep = "or set on_truncate: ignore to keep the rows";
-    if mode != TableMode::Cdc {
+    if spec.mode != TableMode::Cdc {
         let remedy = format!("load a new table from a new snapshot, {keep}");
         return Some(warning(code).with_remedy(remedy));
     }
@@ -277,16 +290,19 @@ pub(super) fn table_changed(
             )
         },
     );
+    let rows = if spec.is_merged() {
+        "the rows of the dump's source tables that it lacks"
+    } else {
+        "every row that the dump lacks, whatever its source table"
+    };
     Some(warning(code).with_remedy(format!(
-        "resync the table by applying a new dump with {position}, which deletes every row that the dump lacks, whatever \
-         its source table; {keep}"
+        "resync the table by applying a new dump with {position}, which deletes {rows}; {keep}"
     )))
 }
 
 pub(super) fn key_extended() -> Warning {
     let cause = "the source's primary key gained a column, so rows that share this table's `keys` replace each other";
-    Warning::new(WarningCode::KeyExtended, cause)
-        .with_remedy("create a table with the new key, and snapshot the source again")
+    Warning::new(WarningCode::KeyExtended, cause).with_remedy(NEW_KEY)
 }
 
 pub(super) fn second_source(first: &str, second: &str) -> Warning {
@@ -369,6 +385,5 @@ pub(super) fn name_reused(has_earlier_rows: bool) -> Warning {
     } else {
         WarningCode::DdlNotApplied
     };
-    Warning::new(code, cause)
-        .with_remedy("continue, and then take a new snapshot with `source.on_resnapshot: sync`, which replaces all rows")
+    Warning::new(code, cause).with_remedy(SNAPSHOT_AGAIN)
 }

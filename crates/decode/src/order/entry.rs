@@ -6,7 +6,7 @@ use tidegate_change::source::SourceOperation;
 use super::position::{Member, PositionKind};
 
 /// How far a log has advanced, comparable within one source: a file and an offset, or a counter and zero.
-pub(super) type Offset = [i64; 2];
+pub(crate) type Offset = [i64; 2];
 
 /// Where an event came from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,6 +42,8 @@ pub(crate) struct LogEntry<'a> {
     pub(crate) row_restarts: bool,
     /// Number of the change within its transaction.
     pub(crate) ordinal: Option<i64>,
+    /// SQL Server's number of the change within its transaction, which `change_lsn` can contradict.
+    pub(crate) command: Option<i64>,
     pub(crate) last_commit: LastCommit,
     pub(crate) commit_micros: Option<i64>,
     /// When the connector processed the event, by the connector's clock.
@@ -63,6 +65,7 @@ impl<'a> LogEntry<'a> {
             row: 0,
             row_restarts: false,
             ordinal: None,
+            command: None,
             last_commit: LastCommit::Unknown,
             commit_micros: None,
             processed_ms: None,

@@ -19,10 +19,10 @@ mod tombstones;
 mod tracker;
 
 pub(crate) use deliveries::Digests;
-pub(crate) use entry::{LastCommit, LogEntry, Role, binlog_number};
+pub(crate) use entry::{LastCommit, LogEntry, Offset, Role, binlog_number};
 pub(crate) use partitions::{Orphan, PartitionRun, Partitions};
 pub(crate) use position::{Member, OtherKind, Position, PositionKind, Positions, is_upgrade};
 pub use position::{append_identity, without_unused_members};
-pub use state::{Advance, OrderRules, SourceState};
+pub use state::{Advance, OrderBasis, OrderRules, SourceState};
 pub use tracker::Observed;
 pub(crate) use tracker::{StreamFile, Tracker};

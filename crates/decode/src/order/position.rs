@@ -16,8 +16,9 @@ use tidegate_change::{Error, Result, types};
 
 use crate::column::{Column, Scalar, TextRules};
 
-/// Members that the first version of the table format lacks.
-const REFINEMENTS: [&str; 5] = [
+/// Members that the sequences of an older table may lack.
+const REFINEMENTS: [&str; 6] = [
+    "command",
     "epoch",
     "record_lsn",
     "rs_id",
@@ -32,6 +33,8 @@ pub(crate) enum PositionKind {
     Postgres,
     MySql,
     SqlServer,
+    /// The same, from a connector that sends `command_id`.
+    SqlServerCommands,
     Oracle,
     Maxwell,
     Canal,
@@ -97,6 +100,9 @@ impl PositionKind {
             Self::MySql => &[Epoch, Long("file"), Long("pos"), StreamFile, StreamOffset, Row, Rank],
             Self::SqlServer => &[
                 Epoch, Text("commit_lsn"), Text("change_lsn"), Long("serial"), StreamFile, StreamOffset, Rank,
+            ],
+            Self::SqlServerCommands => &[
+                Epoch, Text("commit_lsn"), Long("command"), Text("change_lsn"), Long("serial"), StreamFile, StreamOffset, Rank,
             ],
             Self::Oracle => &[
                 Epoch, Long("commit_scn"), Long("scn"), Text("rs_id"), Long("ssn"), StreamFile, StreamOffset, Rank,
@@ -168,7 +174,7 @@ impl<'a> From<Option<&'a str>> for Member<'a> {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Position<'a> {
     pub(crate) kind: PositionKind,
-    pub(super) epoch: u32,
+    pub(crate) epoch: u32,
     /// All NULL if the event has no position.
     pub(super) log: [Member<'a>; 5],
     pub(super) stream: Option<(Option<&'a str>, i64)>,
@@ -352,7 +358,7 @@ pub(crate) fn is_upgrade(stored: &DataType, found: &DataType) -> bool {
     };
     found
         .iter()
-        .filter(|field| !is_refinement(field.name()))
+        .filter(|field| !is_refinement(field.name()) || stored.find(field.name()).is_some())
         .eq(stored.iter())
 }
 

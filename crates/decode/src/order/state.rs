@@ -1,8 +1,14 @@
 //! What a table remembers about its source's log, and how a batch changes it. Pure.
+//!
+//! The source tables of a merged table may have separate logs. Each then has a state of its own inside the table's.
+
+use std::collections::BTreeMap;
+use std::sync::LazyLock;
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use tidegate_change::spec::{OnReset, OnResnapshot, OneOrMany, TableMode};
+use tidegate_change::quoting::printable;
+use tidegate_change::spec::{OnReset, OnResnapshot, OneOrMany, SOURCE_TABLE, TableMode};
 use tidegate_change::{Code, Error, Result, StopRemedy, TableSpec, Warning, WarningCode};
 
 use super::deliveries::{Continuation, Recent};
@@ -24,11 +30,23 @@ use crate::findings::FoundAt;
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct OrderRules {
+    #[serde(skip_serializing_if = "is_default")]
     pub(super) epochs: Vec<Epoch>,
     /// Ascending.
     pub(super) snapshots: Vec<Snapshot>,
+    #[serde(skip_serializing_if = "is_default")]
     pub(super) shares_positions: bool,
+    /// Whether SQL Server's events have had a `command_id`, which is then part of every sequence.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(super) has_commands: bool,
+    /// Whether each source table has its own log. Valid for one batch.
+    #[serde(skip_serializing_if = "is_default")]
+    pub by_source: bool,
+    /// The rules of those logs, unless they are the default. Valid for one batch.
+    #[serde(skip_serializing_if = "is_default")]
+    pub sources: BTreeMap<String, OrderRules>,
     /// A `source.table` that a source table matched exactly. Names that differ in case are then other tables.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) exact_table: Option<OneOrMany>,
     #[serde(skip_serializing_if = "is_default")]
     loads: Loads,
@@ -52,7 +70,18 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
 
+static NEW_LOG: LazyLock<OrderRules> = LazyLock::new(OrderRules::default);
+
 impl OrderRules {
+    /// The rules for the epochs and snapshots of an event's source table.
+    #[must_use]
+    pub fn of_source(&self, source: Option<&str>) -> &Self {
+        match source.filter(|_| self.by_source) {
+            Some(source) => self.sources.get(source).unwrap_or(&NEW_LOG),
+            None => self,
+        }
+    }
+
     pub(super) fn epoch(&self) -> u32 {
         self.epochs.last().map_or(0, |epoch| epoch.number)
     }
@@ -120,6 +149,30 @@ pub struct SourceState {
     reload: Option<i64>,
     #[serde(skip_serializing_if = "is_default")]
     copies: DocumentCopies,
+    /// The logs of a merged table's source tables.
+    #[serde(skip_serializing_if = "is_default")]
+    sources: BTreeMap<String, SourceState>,
+    /// The epoch in which such a source table sent its first event.
+    #[serde(skip_serializing_if = "is_default")]
+    first_epoch: u32,
+}
+
+/// The table's circumstances before a batch.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct OrderBasis {
+    /// The sequence of its latest truncate or resync.
+    pub truncate: Option<Value>,
+    /// Whether it has nothing that a second snapshot would have to delete or replace.
+    pub is_empty: bool,
+    /// Whether every node knows the logs of source tables and `command_id`, which protocol 13 added.
+    pub is_upgraded: bool,
+}
+
+impl OrderBasis {
+    fn is_by_source(&self, spec: &TableSpec) -> bool {
+        let mut metadata = spec.source.metadata_columns.values();
+        self.is_upgraded && spec.is_merged() && metadata.any(|name| name == SOURCE_TABLE)
+    }
 }
 
 /// The outcome of reading a batch.
@@ -129,8 +182,8 @@ pub struct Advance {
     pub rules: OrderRules,
     /// The state to commit.
     pub state: SourceState,
-    /// The sequence of a complete snapshot: older rows must be deleted (R-P7).
-    pub sweep: Option<Value>,
+    /// The sequences of complete snapshots, each after its source table in a merged table. Older rows must be deleted (R-P7).
+    pub sweeps: Vec<(Option<String>, Value)>,
     /// Snapshots that may have left deleted rows in the table.
     pub warnings: Vec<Warning>,
     /// When the latest full load of DMS in the batch started.
@@ -149,7 +202,51 @@ impl SourceState {
     /// The commit time of the latest change, ms.
     #[must_use]
     pub fn latest_commit_ms(&self) -> Option<i64> {
-        self.highest.as_ref().map(|point| point.time_ms)
+        let logs = self.sources.values().chain([self]);
+        logs.filter_map(|log| Some(log.highest?.time_ms)).max()
+    }
+
+    /// The rules that a batch starts with.
+    #[must_use]
+    pub fn start_rules(&self, spec: &TableSpec, basis: &OrderBasis) -> OrderRules {
+        let sources = self
+            .sources
+            .iter()
+            .filter(|(_, log)| !is_default(&log.rules));
+        OrderRules {
+            by_source: basis.is_by_source(spec),
+            sources: sources
+                .map(|(name, log)| (name.clone(), log.rules.clone()))
+                .collect(),
+            ..self.rules.clone()
+        }
+    }
+
+    /// Gives the source tables of a merged table the one log that an earlier release kept for them all.
+    pub fn divide<'a>(
+        &mut self,
+        spec: &TableSpec,
+        basis: &OrderBasis,
+        sources: impl Iterator<Item = &'a String>,
+    ) {
+        if !basis.is_by_source(spec) || !self.sources.is_empty() {
+            return;
+        }
+        let log = Self {
+            rules: OrderRules {
+                epochs: self.rules.epochs.clone(),
+                snapshots: self.rules.snapshots.clone(),
+                first_resync: self.rules.first_resync.clone(),
+                synced: self.rules.synced.clone(),
+                ..OrderRules::default()
+            },
+            highest: self.highest,
+            early: self.early,
+            completed: self.completed,
+            inherited: self.inherited,
+            ..Self::default()
+        };
+        self.sources = sources.map(|name| (name.clone(), log.clone())).collect();
     }
 
     /// Whether there is nothing to store.
@@ -190,9 +287,31 @@ impl SourceState {
         state
     }
 
-    /// The state at the start of the epoch that the spec asks for, if this batch is its first.
+    /// The state at the start of the epoch that the spec asks for, if this batch is its first for any log.
     #[must_use]
     pub fn begin_epoch(&self, spec: &TableSpec, batch: &Observed) -> Option<Self> {
+        let mut begun = self.begin_own_epoch(spec, batch);
+        for (name, facts) in &batch.sources {
+            let log = match self.sources.get(name) {
+                Some(log) => log.begin_own_epoch(spec, facts),
+                None => Self::default()
+                    .begin_own_epoch(spec, facts)
+                    .map(|log| Self {
+                        first_epoch: log.rules.epoch(),
+                        ..log
+                    }),
+            };
+            if let Some(log) = log {
+                begun
+                    .get_or_insert_with(|| self.clone())
+                    .sources
+                    .insert(name.clone(), log);
+            }
+        }
+        begun
+    }
+
+    fn begin_own_epoch(&self, spec: &TableSpec, batch: &Observed) -> Option<Self> {
         let number = spec
             .source
             .epoch
@@ -222,12 +341,12 @@ impl SourceState {
         rules.epochs.push(Epoch { number, boundary });
         Some(Self {
             rules,
+            sources: self.sources.clone(),
             ..Self::default()
         })
     }
 
-    /// Applies what a batch shows. `truncate` is the sequence of the table's latest truncate or resync. A table that
-    /// `is_empty` has nothing that a snapshot would have to delete or replace.
+    /// Applies what a batch shows.
     ///
     /// # Errors
     /// `SOURCE_RESET` if positions restarted; `RESNAPSHOT` for a second initial snapshot without a policy.
@@ -235,34 +354,22 @@ impl SourceState {
         &self,
         spec: &TableSpec,
         batch: &Observed,
-        truncate: Option<&Value>,
-        is_empty: bool,
+        basis: &OrderBasis,
     ) -> Result<Advance> {
-        let is_derived = spec.sequence_by.is_none();
-        if is_derived
-            && spec.source.on_reset != Some(OnReset::Ignore)
-            && (self.restart(batch).is_some() || self.is_below_inherited(batch))
-        {
-            return Err(source_reset(&spec.name));
+        let (mut state, mut warnings, mut sweeps) = (self.clone(), Vec::new(), Vec::new());
+        let sweep = state.follow_log((spec, None), batch, basis.is_empty, &mut warnings)?;
+        sweeps.extend(sweep.map(|sequence| (None, sequence)));
+        for (name, facts) in &batch.sources {
+            let log = state.sources.entry(name.clone()).or_default();
+            let sweep = log.follow_log((spec, Some(name)), facts, basis.is_empty, &mut warnings)?;
+            sweeps.extend(sweep.map(|sequence| (Some(name.clone()), sequence)));
         }
-        let mut state = self.clone();
-        state.highest = self.span_with(batch).map(|span| span.highest);
-        state.early.merge(&batch.early);
         if batch.has_exact_table {
             state.rules.exact_table.clone_from(&spec.source.table);
         }
-        let mut warnings = Vec::from_iter(state.add_loads(spec, batch, is_empty));
-        let is_accepted = spec.source.on_resnapshot == Some(OnResnapshot::Upsert);
-        warnings.extend(state.copies.advance(&batch.copies).filter(|_| !is_accepted));
-        for rows in &batch.snapshots {
-            if state.rules.snapshot(rows.snapshot.offset).is_none() {
-                let is_harmless = is_empty && !batch.has_rows_before(&rows.snapshot);
-                warnings.extend(state.add_snapshot(spec, rows, &self.early, is_harmless)?);
-            }
-        }
-        if spec.source.on_resnapshot == Some(OnResnapshot::Sync) {
-            warnings.extend(state.sync(batch));
-        }
+        state.rules.has_commands |= batch.has_commands && basis.is_upgraded;
+
+        let is_derived = spec.sequence_by.is_none();
         let (mut continuation, mut date_floors) = (Continuation::default(), DateFloors::default());
         if is_derived && spec.mode != TableMode::Append {
             state.rules.shares_positions |= spec.source.shared_positions == Some(true)
@@ -280,29 +387,73 @@ impl SourceState {
         }
         let prior = PriorRows {
             has_changes: !self.is_empty(),
-            truncate,
+            truncate: basis.truncate.as_ref(),
         };
         let partitions = &mut state.partitions;
+        let tombstones = partitions.advance(spec, &batch.partitions, &prior, &mut warnings);
+        let load_starts = batch
+            .sources
+            .values()
+            .chain([batch])
+            .map(|facts| facts.full_load_ms);
         Ok(Advance {
             rules: OrderRules {
                 continuation,
                 date_floors,
-                tombstones: partitions.advance(spec, &batch.partitions, &prior, &mut warnings),
-                ..state.rules.clone()
+                tombstones,
+                ..state.start_rules(spec, basis)
             },
-            sweep: state
-                .rules
-                .synced
-                .clone()
-                .filter(|_| state.rules.synced != self.rules.synced),
+            sweeps,
             state,
             warnings,
-            load_start_ms: batch.full_load_ms,
+            load_start_ms: load_starts.max().flatten(),
         })
     }
 
+    /// Follows the positions, snapshots and loads of one log. Returns the sequence of a snapshot that now replaces its rows.
+    fn follow_log(
+        &mut self,
+        reader @ (spec, source): LogReader<'_>,
+        batch: &Observed,
+        is_empty: bool,
+        warnings: &mut Vec<Warning>,
+    ) -> Result<Option<Value>> {
+        if spec.sequence_by.is_none()
+            && spec.source.on_reset != Some(OnReset::Ignore)
+            && (self.restart(batch).is_some() || self.is_below_inherited(batch))
+        {
+            return Err(source_reset(&spec.name, source));
+        }
+        let (stored_early, synced) = (self.early, self.rules.synced.clone());
+        self.highest = self.span_with(batch).map(|span| span.highest);
+        self.early.merge(&batch.early);
+
+        warnings.extend(self.add_loads(reader, batch, is_empty));
+        let is_accepted = spec.source.on_resnapshot == Some(OnResnapshot::Upsert);
+        warnings.extend(self.copies.advance(&batch.copies).filter(|_| !is_accepted));
+        for rows in &batch.snapshots {
+            if self.rules.snapshot(rows.snapshot.offset).is_none() {
+                let is_harmless = is_empty && !batch.has_rows_before(&rows.snapshot);
+                warnings.extend(self.add_snapshot(reader, rows, &stored_early, is_harmless)?);
+            }
+        }
+        if spec.source.on_resnapshot == Some(OnResnapshot::Sync) {
+            warnings.extend(self.sync(batch));
+        }
+        Ok(self
+            .rules
+            .synced
+            .clone()
+            .filter(|_| self.rules.synced != synced))
+    }
+
     /// Notes the full loads of DMS and Maxwell, and reports a second one.
-    fn add_loads(&mut self, spec: &TableSpec, batch: &Observed, is_empty: bool) -> Option<Warning> {
+    fn add_loads(
+        &mut self,
+        reader @ (spec, source): LogReader<'_>,
+        batch: &Observed,
+        is_empty: bool,
+    ) -> Option<Warning> {
         let has_later_file = self.full_load_ms.is_some() && batch.full_load_ms > self.full_load_ms;
         self.full_load_ms = self.full_load_ms.max(batch.full_load_ms);
         let repeats_file = self.segments.extend(&batch.segments) || has_later_file;
@@ -318,10 +469,16 @@ impl SourceState {
             Some(start) if !(is_empty && is_since(batch.earliest_ms, start)) => {
                 WarningCode::SecondSnapshot
             }
-            _ => repeats_file.then(|| snapshot_code(spec))?,
+            _ => repeats_file.then(|| snapshot_code(reader))?,
         };
-        let cause = "a second full load deletes no rows, and may not replace earlier changes";
+        let cause = format!(
+            "a second full load{} deletes no rows, and may not replace earlier changes",
+            of(source)
+        );
         let remedy = match spec.mode {
+            TableMode::Cdc if spec.is_merged() => {
+                "apply all of it with --snapshot-position, which deletes the rows of its source tables that it lacks"
+            }
             TableMode::Cdc => {
                 "apply all of it with --snapshot-position to resync the table, which deletes every row that it lacks"
             }
@@ -393,7 +550,7 @@ impl SourceState {
 
     fn add_snapshot(
         &mut self,
-        spec: &TableSpec,
+        reader @ (spec, source): LogReader<'_>,
         rows: &SnapshotRows,
         stored: &EarlyChanges,
         is_harmless: bool,
@@ -410,7 +567,7 @@ impl SourceState {
             || stored
                 .iter()
                 .any(|change| snapshot.follows_undated(&change));
-        let follows_epoch = self.rules.epoch() > 0;
+        let follows_epoch = self.rules.epoch() > self.first_epoch;
         snapshot.is_repeat = !is_replay && (is_second || follows_changes || follows_epoch);
         stored.iter().for_each(|change| snapshot.yield_to(&change));
 
@@ -418,7 +575,7 @@ impl SourceState {
             snapshot.is_repeat && !is_harmless && spec.source.on_resnapshot.is_none();
         let doubles = follows_epoch && spec.mode == TableMode::Append;
         if is_undecided && rows.is_certain && (is_second || doubles) {
-            return Err(resnapshot(&spec.name, &rows.at));
+            return Err(resnapshot(&spec.name, source, &rows.at));
         }
         let snapshots = &mut self.rules.snapshots;
         if snapshots.len() >= SNAPSHOTS_MAX {
@@ -426,13 +583,17 @@ impl SourceState {
         }
         snapshots.push(snapshot);
         snapshots.sort_by_key(|known| (known.epoch, known.offset));
-        let cause = "a new snapshot follows older events, so rows that were deleted meanwhile remain, and an append \
-            table has duplicates";
-        let remedy = "set `source.on_resnapshot: sync` to delete the rows that it lacks, or `upsert` to keep them";
-        let warning = || Warning::new(snapshot_code(spec), cause).with_remedy(remedy);
+        let whose = of(source);
+        let cause = format!(
+            "a new snapshot{whose} follows older events, so rows that were deleted meanwhile remain, and an append table has duplicates"
+        );
+        let remedy = format!(
+            "set `source.on_resnapshot: sync` to delete the rows{whose} that it lacks, or `upsert` to keep them"
+        );
         Ok(is_undecided.then(|| {
-            warning()
-                .about(format!("{:?}", rows.snapshot.offset))
+            Warning::new(snapshot_code(reader), cause)
+                .with_remedy(remedy)
+                .about(format!("{:?}{whose}", rows.snapshot.offset))
                 .at(rows.at.to_string())
         }))
     }
@@ -461,17 +622,28 @@ impl SourceState {
     }
 }
 
-/// Among several source tables, a later snapshot may be the first of one of them.
-fn snapshot_code(spec: &TableSpec) -> WarningCode {
-    match selects_several(spec) {
-        true => WarningCode::Resnapshot,
-        false => WarningCode::SecondSnapshot,
+/// The table that reads a log, and the source table if the log is only that one's.
+type LogReader<'a> = (&'a TableSpec, Option<&'a str>);
+
+fn of(source: Option<&str>) -> String {
+    source
+        .map(|name| format!(" of {}", printable(name)))
+        .unwrap_or_default()
+}
+
+/// Among several source tables that share a log, a later snapshot may be the first of one of them.
+fn snapshot_code((spec, source): LogReader<'_>) -> WarningCode {
+    if source.is_none() && selects_several(spec) {
+        WarningCode::Resnapshot
+    } else {
+        WarningCode::SecondSnapshot
     }
 }
 
-fn source_reset(table: &str) -> Error {
+fn source_reset(table: &str, source: Option<&str>) -> Error {
+    let whose = of(source);
     let message = format!(
-        "table {table}: source positions went back while commit times advanced, as after a failover or a move to a new server"
+        "table {table}: source positions{whose} went back while commit times advanced, as after a failover or a move to a new server"
     );
     let remedy = StopRemedy::NewEpoch {
         table: table.to_owned(),
@@ -484,11 +656,12 @@ fn source_reset(table: &str) -> Error {
         .with_remedy(remedy)
 }
 
-fn resnapshot(table: &str, at: &FoundAt) -> Error {
+fn resnapshot(table: &str, source: Option<&str>, at: &FoundAt) -> Error {
+    let whose = of(source);
     let message = format!(
-        "table {table}: {at}: found a second initial snapshot, which does not report rows deleted since the first"
+        "table {table}: {at}: found a second initial snapshot{whose}, which does not report rows deleted since the first"
     );
-    Error::new(Code::Resnapshot, message).with_hint(
-        "set `source.on_resnapshot: sync` to delete the rows that it lacks, or `upsert` to keep them (for a filtered snapshot)",
-    )
+    Error::new(Code::Resnapshot, message).with_hint(format!(
+        "set `source.on_resnapshot: sync` to delete the rows{whose} that it lacks, or `upsert` to keep them (for a filtered snapshot)"
+    ))
 }

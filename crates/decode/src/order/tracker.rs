@@ -1,6 +1,6 @@
 //! Assigns sequences to the events of a chunk, and records what the rules depend on.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
@@ -52,6 +52,12 @@ pub struct Observed {
     /// The latest time of a row of a snapshot or full load.
     #[serde(default)]
     pub(super) last_copy_ms: Option<i64>,
+    /// Whether an event has SQL Server's `command_id`.
+    #[serde(default)]
+    pub(super) has_commands: bool,
+    /// The positions, snapshots and loads of each source table, if those have their own logs.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) sources: BTreeMap<String, Observed>,
 }
 
 impl Observed {
@@ -61,6 +67,11 @@ impl Observed {
         Self {
             full_load_ms: self.full_load_ms,
             segments: self.segments,
+            sources: self
+                .sources
+                .into_iter()
+                .map(|(name, facts)| (name, facts.into_loads()))
+                .collect(),
             ..Self::default()
         }
     }
@@ -86,6 +97,10 @@ impl Observed {
         }
         self.deliveries.extend(next.deliveries);
         self.partitions.extend(next.partitions);
+        self.has_commands |= next.has_commands;
+        for (name, facts) in next.sources {
+            self.sources.entry(name).or_default().merge(facts);
+        }
     }
 
     /// Whether there are changes or other snapshots that precede this one.
@@ -174,16 +189,38 @@ impl<'p> Tracker<'p> {
         self.observed
     }
 
+    /// What the events of a source table's log show.
+    fn log_facts(&mut self, source: Option<&str>) -> &mut Observed {
+        let Some(source) = source.filter(|_| self.rules.by_source) else {
+            return &mut self.observed;
+        };
+        let sources = &mut self.observed.sources;
+        if !sources.contains_key(source) {
+            sources.insert(source.to_owned(), Observed::default());
+        }
+        #[expect(
+            clippy::expect_used,
+            reason = "`entry` would allocate the name for every event"
+        )]
+        sources.get_mut(source).expect("inserted above")
+    }
+
     /// Notes that a full load of a source table started, in epoch seconds.
     pub(crate) fn observe_load(&mut self, source: &SourceBlock<'_>, start: i64) {
         self.observed.loads.insert(name_of(source), start);
     }
 
     /// Notes the first row of a DMS full load, or of one segment of a parallel one.
-    pub(crate) fn observe_first_row(&mut self, entry: &LogEntry<'_>, segment: Option<&str>) {
+    pub(crate) fn observe_first_row(
+        &mut self,
+        entry: &LogEntry<'_>,
+        source: Option<&str>,
+        segment: Option<&str>,
+    ) {
+        let facts = self.log_facts(source);
         match (segment, entry.time_ms()) {
-            (None, time) => self.observed.full_load_ms = time,
-            (Some(name), Some(time)) => self.observed.segments.insert(name.to_owned(), time / 1000),
+            (None, time) => facts.full_load_ms = time,
+            (Some(name), Some(time)) => facts.segments.insert(name.to_owned(), time / 1000),
             (Some(_), None) => {}
         }
     }
@@ -196,7 +233,7 @@ impl<'p> Tracker<'p> {
     /// The sequence of the next event. With its topic, the order of its partition can correct its date.
     pub(crate) fn position<'a>(
         &mut self,
-        entry: &LogEntry<'a>,
+        (entry, source): (&LogEntry<'a>, Option<&str>),
         (place, topic): (&Place, Option<&str>),
         digests: impl FnOnce() -> Digests,
     ) -> Result<Position<'a>, Superseded>
@@ -208,9 +245,11 @@ impl<'p> Tracker<'p> {
             self.observed.last_copy_ms = self.observed.last_copy_ms.max(entry.time_ms());
         }
         if entry.is_clock {
-            self.observed.copies.extend(&DocumentCopies::of(entry));
+            self.log_facts(source)
+                .copies
+                .extend(&DocumentCopies::of(entry));
         }
-        let mut position = self.log_position(entry, place);
+        let mut position = self.log_position((entry, source), place);
         if entry.role == Role::Change && entry.kind.can_share() && position.is_known() {
             let delivery = self.delivery(entry, place, digests());
             let dated = DatedChange::of(entry, &delivery, (place, topic), &self.file.name);
@@ -233,12 +272,13 @@ impl<'p> Tracker<'p> {
         Ok(position)
     }
 
-    fn log_position<'a>(&mut self, entry: &LogEntry<'a>, place: &Place) -> Position<'a> {
-        let epoch = self
-            .rules
-            .epochs
-            .iter()
-            .rfind(|epoch| epoch.includes(entry));
+    fn log_position<'a>(
+        &mut self,
+        (entry, source): (&LogEntry<'a>, Option<&str>),
+        place: &Place,
+    ) -> Position<'a> {
+        let rules = self.rules.of_source(source);
+        let epoch = rules.epochs.iter().rfind(|epoch| epoch.includes(entry));
         let mut position = Position {
             kind: entry.kind,
             epoch: epoch.map_or(0, |epoch| epoch.number),
@@ -250,26 +290,28 @@ impl<'p> Tracker<'p> {
             commit_micros: entry.commit_micros,
         };
         if let (PositionKind::Postgres, [Member::Number(own), ..]) = (entry.kind, entry.log) {
-            let lsn = self.ordering_lsn(entry, position.epoch, own);
+            let lsn = Self::ordering_lsn(rules, entry, position.epoch, own);
             position.log[0] = Member::Number(lsn);
             if entry.role == Role::Change && lsn != own {
                 (position.rank, position.record_lsn) = (0, Some(own));
             }
         }
-        if position.is_known() && position.epoch == self.rules.epoch() {
-            self.observe(entry, &position, place);
+        self.observed.has_commands |= entry.command.is_some();
+        if position.is_known() && position.epoch == rules.epoch() {
+            self.observe((entry, source), &position, place);
+        }
+        if self.rules.has_commands && entry.kind == PositionKind::SqlServer {
+            let [commit, change, serial, ..] = entry.log;
+            position.kind = PositionKind::SqlServerCommands;
+            position.log = [commit, entry.command.into(), change, serial, Member::Null];
         }
         position
     }
 
     /// A change is ordered at the highest LSN known to precede its commit. Row locks make that rise with the changes
     /// of a key, and it is never below a snapshot row that was read before the commit.
-    fn ordering_lsn(&self, entry: &LogEntry<'_>, epoch: u32, own: i64) -> i64 {
-        let mut snapshots = self
-            .rules
-            .snapshots
-            .iter()
-            .filter(|known| known.epoch == epoch);
+    fn ordering_lsn(rules: &OrderRules, entry: &LogEntry<'_>, epoch: u32, own: i64) -> i64 {
+        let mut snapshots = rules.snapshots.iter().filter(|known| known.epoch == epoch);
         match (entry.role, entry.last_commit) {
             (Role::Change, _) => change_of(entry).map_or(own, |change| {
                 let lacking = snapshots.filter(|snapshot| snapshot.lacks(&change));
@@ -284,42 +326,48 @@ impl<'p> Tracker<'p> {
         }
     }
 
-    fn observe(&mut self, entry: &LogEntry<'_>, position: &Position<'_>, place: &Place) {
+    fn observe(
+        &mut self,
+        (entry, source): (&LogEntry<'_>, Option<&str>),
+        position: &Position<'_>,
+        place: &Place,
+    ) {
+        let file = self.file;
         let at = || FoundAt {
-            file: Arc::clone(&self.file.name),
+            file: Arc::clone(&file.name),
             line: place.line.unwrap_or(place.row + 1),
         };
-        self.observed.start.get_or_insert_with(at);
+        let facts = self.log_facts(source);
+        facts.start.get_or_insert_with(at);
         match (entry.role, entry.offset()) {
             (Role::Change, Some(_)) => {
                 if let Some(point) = Point::of(entry) {
-                    Span::extend(&mut self.observed.span, &Span::of(point));
+                    Span::extend(&mut facts.span, &Span::of(point));
                 }
                 if let Some(change) = change_of(entry) {
-                    self.observed
+                    facts
                         .early
                         .merge(&EarlyChanges::of(change, entry.commit_micros));
                 }
             }
             (Role::Initial { is_last }, Some(offset)) => {
-                self.observed
-                    .add_snapshot(offset, is_last, || SnapshotRows {
-                        snapshot: Snapshot {
-                            epoch: position.epoch,
-                            offset,
-                            point: Point::of(entry),
-                            sequence: Position {
-                                log: entry.log,
-                                ..*position
-                            }
-                            .to_json(),
-                            lsn: offset[0],
-                            is_repeat: false,
-                        },
-                        is_certain: entry.last_commit == LastCommit::NotYet,
-                        has_last: is_last,
-                        at: at(),
-                    });
+                facts.add_snapshot(offset, is_last, || SnapshotRows {
+                    snapshot: Snapshot {
+                        epoch: position.epoch,
+                        offset,
+                        point: Point::of(entry),
+                        sequence: Position {
+                            log: entry.log,
+                            ..*position
+                        }
+                        .to_json(),
+                        lsn: offset[0],
+                        is_repeat: false,
+                    },
+                    is_certain: entry.last_commit == LastCommit::NotYet,
+                    has_last: is_last,
+                    at: at(),
+                });
             }
             (Role::AdHoc, _) | (_, None) => {}
         }

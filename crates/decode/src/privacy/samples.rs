@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, HashMap};
 
 use arrow::array::{Array, RecordBatch};
 use arrow::util::display::array_value_to_string;
-use tidegate_privacy::guard::samples::{FieldSample, SAMPLES_MAX, ValueForm};
+use tidegate_privacy::guard::samples::{FieldSample, SAMPLES_MAX, ValueForm, merge_samples};
 
 use crate::plan::DecodePlan;
 use crate::scan::Raw;
@@ -57,11 +57,14 @@ impl Tally {
 pub(crate) struct Sampler {
     /// By column.
     is_hidden: Vec<bool>,
+    names: Vec<String>,
+    /// The samples whose tallies have made room for others.
+    finished: Vec<FieldSample>,
     tallies: Vec<Tally>,
     by_order: HashMap<Vec<usize>, usize>,
     /// The columns of the current row, in the order of its fields.
     order: Vec<usize>,
-    /// The index of that order's tally; None if there was no room for it.
+    /// The index of that order's tally.
     current: Option<usize>,
 }
 
@@ -72,6 +75,11 @@ impl Sampler {
                 .columns
                 .iter()
                 .map(|column| column.hiding.is_some())
+                .collect(),
+            names: plan
+                .columns
+                .iter()
+                .map(|column| column.name.clone())
                 .collect(),
             ..Self::default()
         }
@@ -87,7 +95,10 @@ impl Sampler {
         self.order.clear();
         self.order
             .extend(present.into_iter().map(|(_, column)| column));
-        if self.tallies.len() < SAMPLES_MAX && !self.by_order.contains_key(&self.order) {
+        if !self.by_order.contains_key(&self.order) {
+            if self.tallies.len() >= SAMPLES_MAX {
+                self.finish_tallies();
+            }
             self.by_order.insert(self.order.clone(), self.tallies.len());
             self.tallies.push(Tally::new(&self.order));
         }
@@ -113,9 +124,10 @@ impl Sampler {
     /// Counts the form of each column of a row, if the sample has room.
     pub(crate) fn add_row(&mut self, form_of: impl Fn(usize) -> Option<ValueForm>) {
         let latest = self.current.and_then(|index| self.tallies.get(index));
-        if self.tallies.len() < SAMPLES_MAX
-            && latest.is_some_and(|tally| tally.is_contradicted(&self.is_hidden, &form_of))
-        {
+        if latest.is_some_and(|tally| tally.is_contradicted(&self.is_hidden, &form_of)) {
+            if self.tallies.len() >= SAMPLES_MAX {
+                self.finish_tallies();
+            }
             self.restart_sample();
         }
         let tally = self.current.and_then(|index| self.tallies.get_mut(index));
@@ -163,18 +175,38 @@ impl Sampler {
         }
     }
 
-    pub(crate) fn finish(self, plan: &DecodePlan) -> Vec<FieldSample> {
-        let name = |column: &usize| Some(plan.columns.get(*column)?.name.clone());
+    fn finish_tallies(&mut self) {
         let sample = |tally: Tally| FieldSample {
-            columns: tally.order.iter().filter_map(name).collect(),
+            columns: tally
+                .order
+                .iter()
+                .filter_map(|column| self.names.get(*column).cloned())
+                .collect(),
+            hidden: tally
+                .order
+                .iter()
+                .enumerate()
+                .filter(|(_, column)| self.is_hidden.get(**column) == Some(&true))
+                .map(|(at, _)| at)
+                .collect(),
             forms: tally.forms.into_iter().map(Vec::from_iter).collect(),
+            is_pair: false,
         };
-        let overflow = (self.tallies.len() == SAMPLES_MAX).then(FieldSample::default);
-        self.tallies
-            .into_iter()
-            .filter(|tally| tally.rows > 0 && !tally.order.is_empty())
-            .map(sample)
-            .chain(overflow)
-            .collect()
+        let tallies = self
+            .tallies
+            .drain(..)
+            .filter(|tally| tally.rows > 0 && !tally.order.is_empty());
+        let samples = tallies.map(sample).collect();
+        if self.finished.is_empty() {
+            self.finished = samples;
+        } else {
+            merge_samples(&mut self.finished, samples);
+        }
+        self.by_order.clear();
+    }
+
+    pub(crate) fn finish(mut self) -> Vec<FieldSample> {
+        self.finish_tallies();
+        self.finished
     }
 }

@@ -1,7 +1,9 @@
 //! Events that an insert-only table would skip, although they differ from the row that it keeps (R-I1).
 
-use arrow::array::UInt32Array;
+use arrow::array::{Array, ArrayRef, AsArray, UInt32Array};
+use arrow::buffer::BooleanBuffer;
 use arrow::compute::take;
+use tidegate_change::variant::have_same_value;
 
 use crate::resolve::state::State;
 use crate::values::equal;
@@ -9,7 +11,7 @@ use crate::{Error, Grouped, MergeRules, Result, Stored, StoredRef};
 
 /// Finds the first event that differs from the stored row of its key or, if the key is new, from its first event.
 ///
-/// `stored` must hold the rows of all keys that have one.
+/// `stored` must hold the rows of all keys that have one. `is_variant` tells the columns whose text is JSON.
 ///
 /// # Errors
 /// `INTERNAL` when the stored parts disagree with the layout.
@@ -17,6 +19,7 @@ pub fn first_conflict(
     rules: &MergeRules,
     grouped: &Grouped,
     stored: &Stored<'_>,
+    is_variant: impl Fn(&str) -> bool,
 ) -> Result<Option<u32>> {
     let mut with_row = Vec::new();
     let mut with_event = Vec::new();
@@ -54,6 +57,11 @@ pub fn first_conflict(
         };
         let kept = take(column, &rows, None)
             .map_err(|e| Error::internal("failed to gather stored values").with_source(e))?;
+        let equal = if is_variant(&rules.payload[leaf.column].name) {
+            equal_variants
+        } else {
+            equal
+        };
         let equals_row = equal(&repeated, &kept)?;
         let equals_event = equal(&later_values, &first_values)?;
 
@@ -66,4 +74,21 @@ pub fn first_conflict(
         conflict = differing.chain(conflict).min();
     }
     Ok(conflict)
+}
+
+/// Which variants have the same value, whatever the order of their members.
+fn equal_variants(left: &ArrayRef, right: &ArrayRef) -> Result<BooleanBuffer> {
+    let same = equal(left, right)?;
+    let Some((left, right)) = left
+        .as_string_opt::<i32>()
+        .zip(right.as_string_opt::<i32>())
+    else {
+        return Ok(same);
+    };
+    Ok(BooleanBuffer::collect_bool(same.len(), |row| {
+        same.value(row)
+            || (left.is_valid(row)
+                && right.is_valid(row)
+                && have_same_value(left.value(row), right.value(row)))
+    }))
 }

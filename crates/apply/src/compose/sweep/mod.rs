@@ -95,7 +95,15 @@ impl Composer {
         let table = &self.means.table;
         let settled = &mut self.plan.settled;
         missing::check_rejects(table, &self.merged.rejects, settled.counts.events)?;
-        let latest = self.numbers.truncates.iter().max();
+        // The dump of a merged table must be new for each of its source tables.
+        let dumped = settled
+            .source_truncates
+            .iter()
+            .filter_map(|(name, _)| self.numbers.source_truncates.get(name));
+        let latest = dumped
+            .flat_map(|own| &own.earlier)
+            .chain(&self.numbers.truncates)
+            .max();
         if latest == Some(sequence) && !table.snapshot.files.is_empty() {
             return Err(snapshot::repeated_position(&table.resolved.spec.name));
         }
@@ -147,7 +155,7 @@ impl Composer {
             return Ok(Vec::new());
         }
         let table = &self.means.table;
-        let rules = numbers.sweep_rules(table)?;
+        let rules = numbers.sweep_rules(table, None)?;
         truncation::select_files(table, &rules, greatest, &sources, &mut self.merged.output)
     }
 }

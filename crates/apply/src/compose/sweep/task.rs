@@ -188,17 +188,24 @@ impl SweepTask {
                 .await?;
             }
             _ => {
-                let rules = numbers.sweep_rules(&table.view)?;
-                for file in &data_files {
-                    let replaced = skipped.of(&file.path)?.positions;
-                    Box::pin(truncation::sweep_file(
-                        &table.view,
-                        &rules,
-                        file,
-                        &replaced,
-                        output,
-                    ))
-                    .await?;
+                let mut sources =
+                    Vec::from_iter(numbers.truncated_sources().map(|name| Some(name.as_str())));
+                if sources.is_empty() || table.view.layout.source_key().is_some() {
+                    sources = vec![None];
+                }
+                for source in sources {
+                    let rules = numbers.sweep_rules(&table.view, source)?;
+                    for file in &data_files {
+                        let replaced = skipped.of(&file.path)?.positions;
+                        Box::pin(truncation::sweep_file(
+                            &table.view,
+                            (&rules, source),
+                            file,
+                            &replaced,
+                            output,
+                        ))
+                        .await?;
+                    }
                 }
             }
         }

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use arrow::array::AsArray;
 use serde_json::Value;
 use tidegate_change::key::CanonicalKeys;
 use tidegate_change::sequence::SequenceBytes;
@@ -73,13 +74,13 @@ fn may_have_sources(file: &AddFile, sources: &[&String]) -> bool {
     })
 }
 
-/// Applies the batch's truncates to the rows of a file that its events have not `touched`.
+/// Applies the batch's truncates to the rows of a file that its events have not `touched`, or only to those of a `source`.
 ///
 /// # Errors
 /// Failures of storage.
 pub(super) async fn sweep_file(
     table: &TableView,
-    rules: &MergeRules,
+    (rules, source): (&MergeRules, Option<&str>),
     file: &AddFile,
     touched: &DeletionVector,
     output: &mut AttemptOutput,
@@ -91,7 +92,7 @@ pub(super) async fn sweep_file(
     let mut rows = read_file(&table.root, &table.schema, file, &options).await?;
     let files = OpenFiles::default();
     while let Some(batch) = rows.next_batch().await? {
-        let FileBatch { rows, positions } = without(batch, touched)?;
+        let FileBatch { rows, positions } = reachable(batch, touched, source)?;
         let merged = truncate(rules, &rows)?;
         if merged.replaced.is_empty() {
             continue;
@@ -119,12 +120,22 @@ pub(super) async fn sweep_file(
     Ok(())
 }
 
-/// The rows that the batch's events have not replaced.
-fn without(batch: FileBatch, touched: &DeletionVector) -> Result<FileBatch> {
+/// The rows that the batch's events have not replaced, and that are of the source table if one is given.
+fn reachable(
+    batch: FileBatch,
+    touched: &DeletionVector,
+    source: Option<&str>,
+) -> Result<FileBatch> {
+    let sources = batch
+        .rows
+        .column_by_name(SOURCE_TABLE)
+        .and_then(|column| column.as_string_opt::<i32>());
+    let is_own = |index| source.is_none() || sources.map(|sources| sources.value(index)) == source;
     let keep: arrow::array::BooleanArray = batch
         .positions
         .iter()
-        .map(|row| Some(!touched.contains(u64::from(*row))))
+        .enumerate()
+        .map(|(index, row)| Some(!touched.contains(u64::from(*row)) && is_own(index)))
         .collect();
     if keep.true_count() == batch.positions.len() {
         return Ok(batch);

@@ -1,7 +1,7 @@
 //! The checks of SQL's constraints that need the stored rows. A violation fails the batch.
 
 use arrow::array::Array;
-use tidegate_change::{Code, Error, Result};
+use tidegate_change::{Code, Error, Result, variant};
 use tidegate_merge::{Grouped, MergeRules, Merged, Stored, StoredRef, first_conflict};
 
 use crate::events::event_part::Places;
@@ -22,7 +22,13 @@ pub(crate) fn check_key(
     if !enforces_key(spec) {
         return Ok(());
     }
-    let Some(event) = first_conflict(rules, grouped, stored)? else {
+    let columns = spec.sql_schema(&table.layout.table_schema())?;
+    let is_variant = |name: &str| {
+        columns
+            .field_with_name(name)
+            .is_ok_and(|own| *own.data_type() == variant::VARIANT)
+    };
+    let Some(event) = first_conflict(rules, grouped, stored, is_variant)? else {
         return Ok(());
     };
     let message = format!(

@@ -138,7 +138,7 @@ pub(crate) fn repeated_position(table: &str) -> Error {
 pub(crate) fn stale_position() -> Warning {
     Warning::new(
         WarningCode::StaleSnapshotPosition,
-        "the table was already resynced or truncated after this position, so its current rows were kept; \
-         use a greater position to replace them",
+        "the table was already resynced or truncated after this position, so the dump replaces none of its current rows",
     )
+    .with_remedy("use a greater position")
 }

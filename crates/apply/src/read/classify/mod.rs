@@ -101,7 +101,7 @@ pub(crate) struct Classifier {
     rules: Vec<Rule>,
     /// The generated columns, if a rule reads one.
     tested_generated: GeneratedColumns,
-    resyncs: appended::Resyncs,
+    resyncs: Option<Box<tidegate_decode::OrderRules>>,
 }
 
 impl Classifier {
@@ -158,7 +158,7 @@ impl Classifier {
             spec: spec.clone(),
             layout: layout.clone(),
             source_schema,
-            resyncs: appended::Resyncs::default(),
+            resyncs: None,
         })
     }
 

@@ -187,12 +187,29 @@ impl TableSpec {
     /// The error that stops a table before it stores a column that may hold hidden values.
     #[must_use]
     pub fn uncertain_column(&self, column: &str, reason: &str) -> Error {
+        self.uncertain_columns(&[column], reason)
+    }
+
+    /// The same for several columns, which one command can hide or allow.
+    #[must_use]
+    pub fn uncertain_columns(&self, columns: &[&str], reason: &str) -> Error {
         let table = &self.name;
-        let exclude = shell_option("--exclude", column);
-        let mask = shell_option("--mask", &format!("{column}=hash"));
-        let allow = shell_option("--allow-column", column);
+        let options = |flag, value: &str| {
+            Vec::from_iter(
+                columns
+                    .iter()
+                    .map(|column| shell_option(flag, &format!("{column}{value}"))),
+            )
+            .join(" ")
+        };
+        let (exclude, mask, allow) = (
+            options("--exclude", ""),
+            options("--mask", "=hash"),
+            options("--allow-column", ""),
+        );
         let cause = printable(&format!(
-            "{reason}, so column {column} may hold hidden values"
+            "{reason}, so column {} may hold hidden values",
+            columns.join(" or ")
         ));
         Error::new(Code::InvalidSpec, format!("table {table}: {cause}")).with_hint(format!(
             "to hide it, run `tidegate table hide {table} {exclude}`, or use `{mask}`; to store it in clear text, run \

@@ -18,8 +18,18 @@ pub(super) fn follow(head: Option<&Head>, watch: Option<Watch>, events: &[KeyEve
         let is_same_transaction = |(_, insert): &Watch| insert.commit_time == event.commit_time;
         verdict.watch = verdict.watch.take().filter(is_same_transaction);
         match event.step {
-            Step::Arrival if has_row => verdict.watch = Some((Reason::Vacated, event.clone())),
-            Step::Delete => verdict.has_moved |= verdict.watch.take().is_some(),
+            // A second insert of one transaction was resent.
+            Step::Arrival if verdict.watch.is_none() => {
+                let reason = if has_row {
+                    Reason::Vacated
+                } else {
+                    Reason::Inserted
+                };
+                verdict.watch = Some((reason, event.clone()));
+            }
+            Step::Delete => {
+                verdict.has_moved |= matches!(verdict.watch.take(), Some((Reason::Vacated, _)));
+            }
             _ => {}
         }
         has_row = event.step > Step::Delete;
@@ -38,6 +48,8 @@ mod tests {
             ("u0 a1 d1", true),
             ("u0 a1 u1 d1", true),
             ("a1 d1", false),
+            ("a1 u1 a1 u1 d1", false),
+            ("u0 a1 a1 d1", true),
             ("u0 d1 a1", false),
             ("u0 d1 a1 d1", false),
             ("a1 u1 a1 u1 d2", false),

@@ -26,7 +26,7 @@ use tidegate_merge::history::RecordPlace;
 use tidegate_merge::{EventKind, MergeMode, PayloadColumn};
 use xxhash_rust::xxh3::xxh3_64;
 
-use self::timeline::{Head, KeyEvent, Step};
+use self::timeline::{Head, KeyEvent, Reason, Step};
 use self::watched::WatchedKey;
 use super::KeyChanges;
 use crate::events::backlog::Backlog;
@@ -76,6 +76,14 @@ pub(super) async fn check(
     let keeps_rows = !replaces || means.history.is_some();
     let spec = &table.resolved.spec;
     let has_only_ids = spec.holds_documents() && spec.source.shard_key.is_none();
+    // A connector resends only the transaction that it has not completed. Protocol 12 cannot remember that one.
+    let events = subjects.values().flat_map(|subject| &subject.events);
+    let last_insert = events
+        .filter(|own| own.step == Step::Arrival)
+        .max_by_key(|own| &own.sequence);
+    let open_transaction = last_insert
+        .filter(|_| means.rules.can_stop())
+        .and_then(|own| own.commit_time);
     let mut displacing = HashSet::new();
     for (
         key,
@@ -104,11 +112,14 @@ pub(super) async fn check(
         });
         let before = watched.get(&key).map(|own| own.watch(&table.encoder));
         let before = before.transpose()?;
-        let verdict = if has_only_ids {
+        let mut verdict = if has_only_ids {
             documents::follow(head.as_ref(), before.clone(), &events)
         } else {
             timeline::follow(head.as_ref(), before.clone(), &events, keeps_rows)
         };
+        verdict.watch.take_if(|(reason, insert)| {
+            *reason == Reason::Inserted && insert.commit_time != open_transaction
+        });
         report.moved += u64::from(verdict.has_moved);
         report.undetermined += u64::from(verdict.is_undetermined);
         report.incomplete += u64::from(verdict.is_unresolved);

@@ -64,6 +64,8 @@ pub(super) enum Reason {
     Vacated,
     /// An update lacks a value, and the table has no earlier row.
     Incomplete,
+    /// A MongoDB transaction inserted a new document, and the connector may resend that.
+    Inserted,
 }
 
 /// A reason, and the event that gave it.
@@ -121,6 +123,7 @@ impl<'a> Walk<'a> {
         let has_row = steps.clone().next_back().map(|step| step > Step::Delete);
         match reason {
             Reason::Doubled => has_row != Some(false),
+            Reason::Inserted => false,
             Reason::Vacated => {
                 self.verdict.is_undetermined |= has_row == Some(true);
                 has_row != Some(true)
@@ -142,7 +145,7 @@ impl<'a> Walk<'a> {
                 self.verdict.watch = Some((Reason::Incomplete, first));
             }
             Some((Reason::Incomplete, _)) => self.verdict.is_unresolved |= self.keeps_rows,
-            Some((Reason::Vacated, _)) | None => {}
+            Some((Reason::Vacated | Reason::Inserted, _)) | None => {}
         }
         let had_row = std::mem::replace(&mut self.has_row, event.step > Step::Delete);
         let watch = match event.step {

@@ -57,7 +57,7 @@ impl WatchedKey {
         let event = KeyEvent {
             sequence: sequence.ok_or_else(|| Error::corrupt("a watched key has no sequence"))?,
             step: match self.reason {
-                Reason::Doubled | Reason::Vacated => Step::Arrival,
+                Reason::Doubled | Reason::Vacated | Reason::Inserted => Step::Arrival,
                 Reason::Incomplete => Step::Incomplete,
             },
             commit_time: self.commit_time,
@@ -108,7 +108,13 @@ impl WatchChanges {
             incomplete: expired.filter(WatchedKey::is_incomplete).count() as u64,
         };
         keys.extend(self.added.iter().cloned());
-        keys.sort_by_key(|own| (own.reason != Reason::Vacated, own.arrival_ms, own.hash));
+        keys.sort_by_key(|own| {
+            (
+                !matches!(own.reason, Reason::Vacated | Reason::Inserted),
+                own.arrival_ms,
+                own.hash,
+            )
+        });
         for own in keys.drain(..keys.len().saturating_sub(KEYS_MAX)) {
             unsettled.doubled += u64::from(own.reason == Reason::Doubled);
             unsettled.incomplete += u64::from(own.is_incomplete());
