@@ -29,7 +29,24 @@ fn has_mask(spec: &TableSpec, name: &str) -> bool {
         .any(|masked| masked.eq_ignore_ascii_case(name))
 }
 
+/// The table property that marks a mask which the table shares with others, so that it may lack the column.
+pub(crate) fn optional_property(name: &str) -> String {
+    format!("column.{}.optional", name.to_lowercase())
+}
+
 impl Layers {
+    /// Marks the masks of a new table that come from `defaults`, or from an entry with a wildcard.
+    pub fn mark_optional(&self, spec: &mut TableSpec) {
+        let shared = self
+            .masks
+            .keys()
+            .filter(|name| !self.required.contains(*name));
+        for name in shared.filter(|_| spec.source.format != SourceFormat::Postgres) {
+            spec.properties
+                .insert(optional_property(name), "true".to_owned());
+        }
+    }
+
     /// Adds `defaults` or an entry. An empty `mask` discards the earlier masks, and an empty list the earlier exclusions.
     pub fn with(mut self, fields: &Fields, is_for_one_table: bool) -> Self {
         if masks_of(fields).is_some_and(Fields::is_empty) {

@@ -2,12 +2,14 @@
 
 use std::collections::BTreeSet;
 
+use tidegate_change::quoting::shell_word;
 use tidegate_change::spec::{RETIRED, ResolvedSpec, SourceFormat, TableMode};
 use tidegate_change::spelling::is_typo;
 use tidegate_change::{Code, Error, Result, TableSpec, Warning, WarningCode};
 
 use super::{FieldFacts, StoredMasks, TableFacts, renames};
 use crate::Verdict;
+use crate::pipeline::optional_property;
 
 /// Checks the fields of a batch against the hidden columns. The caller commits `stored` with the batch.
 ///
@@ -19,7 +21,7 @@ pub fn check_batch(
     stored: &mut StoredMasks,
 ) -> Verdict {
     let resolved = spec.resolved;
-    let mut warnings = Vec::new();
+    let (mut warnings, mut unmatched) = (Vec::new(), None);
     for name in resolved.spec.mask.keys().filter(|_| findings.has_events) {
         let mut fields = resolved.spec.source.columns.keys();
         if resolved.find_column(name).is_some() || fields.any(|own| own.eq_ignore_ascii_case(name))
@@ -45,10 +47,21 @@ pub fn check_batch(
         } else if spec.is_first_batch {
             let message = "`mask` names a column that the table does not have; check its spelling";
             warnings.push(Warning::new(WarningCode::MaskUnused, message).in_column(name));
+            unmatched = unmatched.or_else(|| is_required(resolved, findings, name).then_some(name));
         }
     }
     if resolved.spec.hides_columns() && findings.has_events {
         check_spelling(resolved, findings, stored)?;
+    }
+    if let Some(name) = unmatched {
+        let declaration = format!(
+            "tidegate table alter {} --add-column {} string",
+            resolved.spec.name,
+            shell_word(name)
+        );
+        return Err(lost(resolved, &format!("`mask` names the column {name}, which its first batch does not have")).with_hint(
+            format!("if the column has another name, put that in `mask`; if only later events have it, run `{declaration}`"),
+        ));
     }
     renames::check_announced(resolved, findings)?;
     if resolved.spec.guards_rejects() && findings.has_events {
@@ -59,6 +72,24 @@ pub fn check_batch(
         report(spec, stored, &mut warnings);
     }
     Ok(warnings)
+}
+
+/// Whether a mask that matches no column stops the first batch. A mirror checks its source's catalog instead, and a user who
+/// has allowed a column has already been asked.
+fn is_required(resolved: &ResolvedSpec, findings: &FieldFacts<'_>, name: &str) -> bool {
+    let spec = &resolved.spec;
+    let has_rows = findings.has_fixed_fields || findings.lacking_first.is_some();
+    has_rows
+        && spec.source.format != SourceFormat::Postgres
+        && !spec.properties.contains_key(&optional_property(name))
+        && !findings
+            .untyped
+            .iter()
+            .any(|field| field.eq_ignore_ascii_case(name))
+        && !resolved
+            .columns
+            .iter()
+            .any(|known| spec.allows(&known.column.name))
 }
 
 /// Fails if a hidden name has never matched a field, and a clear column has almost that name.

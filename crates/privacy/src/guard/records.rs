@@ -22,7 +22,7 @@ const ENVELOPE: &str = "op op_type operation type isddl database db schema table
     id pos position csn gtid xid xoffset commit server_id mysqltype pknames primary_keys primary_key_columns";
 /// The same in the objects `source`, `transaction` and `metadata`, and after `__` in a flattened row.
 const DETAILS: &str = "op deleted connector version db schema table collection snapshot ts_ms ts_us ts_ns rs_id server_id \
-    txid sequence lsn gtid file pos row commit_lsn change_lsn event_serial_no commit_scn scn ssn id total_order \
+    txid sequence lsn gtid file pos row commit_lsn change_lsn event_serial_no command_id commit_scn scn ssn id total_order \
     data_collection_order record-type operation schema-name table-name transaction-id timestamp commit-timestamp";
 const OLD_KEY_HEADER: &str = "__debezium.oldkey";
 /// Most wrappers around a row.

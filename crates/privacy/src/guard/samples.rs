@@ -6,8 +6,10 @@ use serde::{Deserialize, Serialize};
 
 /// Fewest rows whose values show a migration. Fewer may have been misfiled or corrected.
 pub const MIGRATION_ROWS_MIN: u32 = 3;
-/// Most samples of a chunk or a batch.
+/// Most samples of whole rows. Eight optional fields have as many lists, so further ones are divided into pairs.
 pub const SAMPLES_MAX: usize = 256;
+/// Most samples of a batch, including those pairs.
+const PAIRS_MAX: usize = 8_192;
 /// Only the start of a longer value is examined.
 const VALUE_BYTES_MAX: usize = 256;
 /// Fewest digits of a number that looks like an identifier.
@@ -64,9 +66,32 @@ pub struct FieldSample {
     pub columns: Vec<String>,
     /// For each column: its forms, each with the number of its values.
     pub forms: Vec<Vec<(ValueForm, u32)>>,
+    /// The positions of the hidden columns.
+    #[serde(default)]
+    pub hidden: Vec<usize>,
+    /// Whether it has only the hidden fields and one other, so that only their order is known, and not their positions.
+    #[serde(default)]
+    pub is_pair: bool,
 }
 
 impl FieldSample {
+    /// Each clear field together with the hidden ones.
+    fn pairs(&self) -> impl Iterator<Item = Self> {
+        let clear = (0..self.columns.len()).filter(|at| !self.hidden.contains(at));
+        clear.map(|clear| {
+            let mut pair = Self {
+                is_pair: true,
+                ..Self::default()
+            };
+            for at in (0..self.columns.len()).filter(|at| *at == clear || self.hidden.contains(at))
+            {
+                pair.columns.push(self.columns[at].clone());
+                pair.forms.push(self.forms[at].clone());
+            }
+            pair
+        })
+    }
+
     fn has_forms_of(&self, other: &Self) -> bool {
         let covers = |&(known_form, known_count): &(ValueForm, u32),
                       &(form, count): &(ValueForm, u32)| {
@@ -83,15 +108,24 @@ impl FieldSample {
 
 /// Adds the samples of a later chunk that show something new.
 pub fn merge_samples(samples: &mut Vec<FieldSample>, later: Vec<FieldSample>) {
-    for sample in later {
-        if samples.len() <= SAMPLES_MAX && !samples.iter().any(|known| known.has_forms_of(&sample))
-        {
-            let has_room = samples.len() < SAMPLES_MAX;
-            samples.push(if has_room {
+    let add = |samples: &mut Vec<FieldSample>, sample: FieldSample| {
+        let is_known = samples
+            .iter()
+            .rev()
+            .any(|known| known.has_forms_of(&sample));
+        if !is_known && samples.len() <= PAIRS_MAX {
+            samples.push(if samples.len() < PAIRS_MAX {
                 sample
             } else {
                 FieldSample::default()
             });
+        }
+    };
+    for sample in later {
+        if samples.len() < SAMPLES_MAX || sample.is_pair || sample.columns.is_empty() {
+            add(samples, sample);
+        } else {
+            sample.pairs().for_each(|pair| add(samples, pair));
         }
     }
 }

@@ -35,7 +35,7 @@ pub use state::{
 pub use statements::{ColumnClause, Renaming, follow_statement};
 pub use suspicions::{
     AddedSuspect, Suspicions, compare_with_table, find_suspicions, reused_names, stop,
-    suspect_unseen_renames,
+    suspect_unseen_renames, take_withheld,
 };
 pub use tables::{
     Description, Sighting, describe, extends_name, follow_catalog, forget_gone, relate_to_namesakes,

@@ -103,6 +103,8 @@ pub struct Followed {
     pub columns: BTreeMap<String, Hiding>,
     /// Those of them that MySQL generates, each with a hidden column that it reads.
     pub generated: BTreeMap<String, String>,
+    /// The source's fields that are left out until the user decides, each with a hidden name that it may have had.
+    pub withheld: BTreeMap<String, String>,
     /// The secret of an inherited hash.
     pub(super) secret: Option<SecretPlace>,
 }

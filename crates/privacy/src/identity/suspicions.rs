@@ -209,6 +209,37 @@ pub fn find_suspicions(
     Suspicions { open, added }
 }
 
+fn was_seen(identity: &SourceIdentity, rules: &Rules, name: &str) -> bool {
+    identity.has_had(name)
+        || rules
+            .stored
+            .as_ref()
+            .is_none_or(|stored| stored.has_had(name))
+}
+
+/// Removes the new columns that are suspected only because a hidden name has never matched. Their table can do without them.
+pub fn take_withheld(
+    identity: &SourceIdentity,
+    rules: &Rules,
+    open: &mut BTreeMap<String, String>,
+) -> BTreeMap<String, String> {
+    let is_new = |field: &String| {
+        position(&identity.columns, field).is_some()
+            && identity
+                .histories
+                .get(field)
+                .is_some_and(|history| !history.is_redefined)
+            && rules
+                .stored
+                .as_ref()
+                .is_some_and(|stored| stored.find_column(rules.column_name(field)).is_none())
+    };
+    open.extract_if(.., |field, hidden| {
+        is_new(field) && !was_seen(identity, rules, hidden)
+    })
+    .collect()
+}
+
 /// The error for the suspicions that remain open. It names the most likely column first.
 pub fn stop(
     source: &str,
@@ -231,11 +262,7 @@ pub fn stop(
     });
     let first = *fields.first()?;
     let hidden = open.get(first)?;
-    let was_seen = identity.has_had(hidden)
-        || rules
-            .stored
-            .as_ref()
-            .is_none_or(|stored| stored.has_had(hidden));
+    let was_seen = was_seen(identity, rules, hidden);
     let mut reason = if identity.histories.get(first)?.is_redefined {
         format!("{source} has changed the origin of a column, or most of its values")
     } else if was_seen {

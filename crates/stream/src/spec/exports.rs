@@ -75,6 +75,21 @@ impl ExportNames {
         })
     }
 
+    /// The `column=value` directories of a path that give its version, and no scope.
+    pub fn version_columns(&self, path: &str, version_type: &DataType) -> Vec<String> {
+        let version = self.version(path, version_type);
+        let gives_version = |directory: &&str| {
+            self.version(&path.replace(&format!("{directory}/"), ""), version_type) != version
+                || Self::default().version(directory, version_type) == version
+        };
+        let directories = path.rsplit('/').skip(1).filter(gives_version);
+        let columns =
+            directories.filter_map(|directory| Some(directory.split_once('=')?.0.to_owned()));
+        columns
+            .filter(|column| !self.scope_by.contains(column))
+            .collect()
+    }
+
     fn version(&self, path: &str, version_type: &DataType) -> Option<(i64, String)> {
         let is_digit = |c: char| c.is_ascii_digit();
         let starts = path

@@ -39,7 +39,7 @@ pub use secrets::{is_bare_login_module, is_secret, resolve};
 pub use section::{
     Content, ReadSettings, Section, SourceChoice, SourceFields, Unspecified, check_event_format,
 };
-pub use target::{Target, is_merged, is_plain};
+pub use target::{Target, is_plain};
 pub use tidegate_privacy::pipeline::{Layers, keep_hidden};
 pub use views::ViewSpec;
 

@@ -127,6 +127,11 @@ impl Target {
         self.fields.get("mode").is_some_and(|mode| mode == "append")
     }
 
+    /// Whether a new copy must not remove its rows unasked.
+    pub fn guards_rows(&self) -> bool {
+        self.on_truncate == OnTruncate::Fail || self.appends()
+    }
+
     /// Whether it learns of deletes only by periodic comparison.
     pub fn defers_deletes(&self) -> bool {
         self.poll.as_ref().is_some_and(|poll| poll.column.is_some())
@@ -144,6 +149,9 @@ impl Target {
     pub fn spec(&self, existing: Option<&TableSpec>, source_keys: &[String]) -> Result<TableSpec> {
         let merges = source_keys.iter().any(|key| key == SOURCE_TABLE);
         let mut spec = self.complete(self.over(existing)?, source_keys, merges)?;
+        if existing.is_none() {
+            self.layers.mark_optional(&mut spec);
+        }
         if spec.source.format == SourceFormat::Debezium && ends_with_document_keys(source_keys) {
             spec.declare_documents()?;
             spec.check_documents()?;
@@ -165,7 +173,18 @@ impl Target {
         spec.cluster_by
             .retain(|name| !existing.is_dropped(name) && !existing.spec.was_excluded(name));
         keep_hidden(&mut spec, existing);
-        self.complete(spec, source_keys, is_merged(&existing.spec))
+        // A table of exports leaves out the directory of their version by itself.
+        let excluded = existing.spec.except_column_list.iter().flatten();
+        for name in excluded.filter(|_| existing.spec.mode == TableMode::Snapshot) {
+            if let Some(list) = spec
+                .except_column_list
+                .as_mut()
+                .filter(|list| !list.contains(name))
+            {
+                list.push(name.clone());
+            }
+        }
+        self.complete(spec, source_keys, existing.spec.is_merged())
     }
 
     fn over(&self, existing: Option<&TableSpec>) -> Result<TableSpec> {
@@ -230,17 +249,6 @@ impl Target {
 fn ends_with_document_keys(keys: &[String]) -> bool {
     keys.last_chunk::<2>()
         .is_some_and(|last| *last == documents::KEYS)
-}
-
-/// Whether a table has each row's source in a column.
-pub fn is_merged(spec: &TableSpec) -> bool {
-    let is_source = |name: &String| name == SOURCE_TABLE;
-    match spec.mode {
-        TableMode::Append => {
-            spec.declares(SOURCE_TABLE) || spec.source.metadata_columns.values().any(is_source)
-        }
-        _ => spec.keys.iter().any(is_source),
-    }
 }
 
 /// Makes the source's name a column, and the first of the key. A mirror's events have that column already.

@@ -160,7 +160,8 @@ impl KnownForms {
             .zip(self.hidden_positions(sample))
             .enumerate()
         {
-            let Some(place) = self.order.iter().position(|column| column == hidden) else {
+            let place = self.order.iter().position(|column| column == hidden);
+            let Some(place) = place.filter(|_| !sample.is_pair) else {
                 continue;
             };
             // A column that is renamed onto a dropped, earlier one moves up.
@@ -191,6 +192,33 @@ impl KnownForms {
         };
         let (name, _) = self.hidden.iter().find(is_absent)?;
         resembles(values, &addresses, &Forms::new()).then_some(name.as_str())
+    }
+
+    /// Whether a hidden column has only ever had email addresses, and a `new` one has sampled values, but no address.
+    pub(crate) fn rules_out_addresses(
+        &self,
+        samples: &[FieldSample],
+        hidden: &str,
+        new: &str,
+    ) -> bool {
+        let sampled = |name: &str| {
+            let columns = samples
+                .iter()
+                .flat_map(|sample| sample.columns.iter().zip(&sample.forms));
+            let values = columns
+                .filter(|(column, _)| *column == name)
+                .flat_map(|(_, values)| values);
+            Forms::from_iter(values.map(|(form, _)| *form))
+        };
+        let mut hidden_forms = sampled(hidden);
+        hidden_forms.extend(
+            self.hidden
+                .iter()
+                .filter(|(name, _)| name == hidden)
+                .flat_map(|(_, forms)| forms),
+        );
+        let (addresses, new_forms) = (Forms::from_iter(ValueForm::of("@")), sampled(new));
+        hidden_forms == addresses && !new_forms.is_empty() && new_forms.is_disjoint(&addresses)
     }
 
     /// Whether the user has allowed a column since a batch last had values for it.
@@ -250,7 +278,10 @@ impl KnownForms {
                 .extend(values.iter().filter(is_usual).map(|(form, _)| *form));
             clear.placements.resize(positions.len(), 0);
             for (seen, position) in clear.placements.iter_mut().zip(&positions) {
-                if *seen & placement(*position, at) == 0 && self.order != sample.columns {
+                if *seen & placement(*position, at) == 0
+                    && !sample.is_pair
+                    && self.order != sample.columns
+                {
                     self.order.clone_from(&sample.columns);
                 }
                 *seen |= placement(*position, at);
@@ -271,6 +302,7 @@ mod tests {
             forms: fields()
                 .map(|(_, value)| Vec::from_iter(ValueForm::of(value).map(|form| (form, 1))))
                 .collect(),
+            ..FieldSample::default()
         }
     }
 

@@ -54,13 +54,27 @@ pub(super) fn check(
             let is_doubted = Guard::is_strict(&resolved.spec)
                 && !resolved.spec.is_control(name)
                 && !findings.has_together(&[old.as_str(), name]);
-            findings.has_fixed_fields || (was_required && fits) || is_doubted
+            let is_boolean =
+                |name: &str| type_of(name).is_some_and(|type_name| type_name == "boolean");
+            let is_unrelated = (is_boolean(name) && !is_boolean(&old))
+                || (!is_nested
+                    && stored
+                        .forms
+                        .rules_out_addresses(findings.samples, &old, name));
+            findings.has_fixed_fields || (((was_required && fits) || is_doubted) && !is_unrelated)
         };
-        if let Some(name) = new.iter().find(may_be_renamed) {
-            let reason = format!(
-                "the hidden column {old} is missing from events, and the column {name} is new"
-            );
-            let error = resolved.spec.uncertain_column(name, &reason);
+        let successors = Vec::from_iter(new.iter().filter(may_be_renamed).copied());
+        if let Some(name) = successors.first() {
+            let reason = match &successors[..] {
+                [_] => format!(
+                    "the hidden column {old} is missing from events, and the column {name} is new"
+                ),
+                _ => format!(
+                    "the hidden column {old} is missing from events, and the columns {} are new",
+                    successors.join(", ")
+                ),
+            };
+            let error = resolved.spec.uncertain_columns(&successors, &reason);
             let hint = format!(
                 "if the source renamed it, run `tidegate table alter {} --rename-column {} {}`; {}",
                 resolved.spec.name,
