@@ -161,9 +161,14 @@ impl<D: Database> Driver<'_, D> {
                     share.chunk = Some(chunk);
                 }
                 (Some(Phase::Copying | Phase::Replacing | Phase::Comparing), Err(error)) => {
+                    let rows = self
+                        .mirrors()
+                        .get(&table)
+                        .and_then(|mirror| Some(mirror.copy.as_ref()?.stored_rows));
                     shares.remove(&table);
                     self.interrupt_read(&table);
-                    self.fail(&table, error).await?;
+                    self.fail_copy(&table, rows.unwrap_or_default(), error)
+                        .await?;
                 }
                 // The table was altered or is being copied again, so the chunk is obsolete.
                 _ => {}

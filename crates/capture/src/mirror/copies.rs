@@ -7,9 +7,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use tidegate_change::{Result, WarningCode};
+use tidegate_change::{Code, Result, WarningCode};
 
 use super::driver::Driver;
+use super::guards::StoredRows;
 use super::settling::Settling;
 use super::source::{Database, SourceTable};
 use super::state::{CopyProgress, Mirror};
@@ -271,16 +272,33 @@ impl<D: Database> Driver<'_, D> {
     /// Starts a table's copy, or resumes it.
     async fn start_copy(&mut self, table: &str, source: D::Table) -> Result<()> {
         let is_new = self.copies.waiting.contains_key(table);
-        if is_new && !self.admit_copy(table, &source) {
+        let Some(stored_rows) = (if is_new {
+            self.admit_copy(table, &source)
+        } else {
+            Some(StoredRows::Replaced)
+        }) else {
             return Ok(());
-        }
+        };
         let (mirror, is_joint) = match is_new {
             true => {
                 let layout = source.layout();
                 // The comparisons of a polled table reject duplicate keys.
                 let is_indexed = source.has_ordered_key() || !D::HAS_LOG;
-                let prepared = self.target.prepare(table, &layout, is_indexed).await?;
-                let mirror = self.new_mirror(table, &source, prepared).await?;
+                let prepared = match self
+                    .target
+                    .prepare(table, &layout, is_indexed, stored_rows)
+                    .await
+                {
+                    Err(error)
+                        if !stored_rows.are_replaced() && error.code() == Code::TableDiffers =>
+                    {
+                        return self.fail_copy(table, stored_rows, error).await;
+                    }
+                    prepared => prepared?,
+                };
+                let mirror = self
+                    .new_mirror(table, &source, prepared, stored_rows)
+                    .await?;
                 (Some(mirror), prepared.is_joint)
             }
             false => (self.mirrors().get(table).cloned(), false),
@@ -321,17 +339,28 @@ impl<D: Database> Driver<'_, D> {
             cursor: progress.cursor,
             copied_rows: progress.rows,
             // An atomic copy keeps all its chunks until the last.
-            memory: self.target.staging_memory().filter(|_| !progress.is_atomic),
+            memory: self
+                .target
+                .staging_memory()
+                .filter(|_| !progress.is_atomic && progress.stored_rows.are_replaced()),
             ordinal: self.target.next_version(table),
             // Without a log, the replacer deletes by key instead of truncating.
             replaces: progress.replaces && (D::HAS_LOG || !source.layout().has_key),
             may_divide: !progress.is_exact && self.target.takes_remote_files(table),
             ..self.plan(&mirror)
         };
-        let replacer = self
-            .database
-            .replacer(&source, &plan)
-            .filter(|_| progress.is_atomic);
+        let replacer = if progress.stored_rows.are_replaced() {
+            self.database
+                .replacer(&source, &plan)
+                .filter(|_| progress.is_atomic)
+        } else {
+            let deletes_max = (progress.stored_rows == StoredRows::Checked).then_some(0);
+            let plan = CopyPlan {
+                deletes_max,
+                ..plan.clone()
+            };
+            Some(self.target.comparer(table, &source.layout(), &plan).await?)
+        };
         let copy = self.database.copy(source, plan, &mut mirror.source).await?;
         tracing::debug!(table, phase = ?mirror.phase(), start = %progress.start, "started a copy");
         self.capture_mut().uncopied.remove(table);
@@ -370,6 +399,7 @@ impl<D: Database> Driver<'_, D> {
         table: &str,
         source: &D::Table,
         prepared: Prepared,
+        stored_rows: StoredRows,
     ) -> Result<Mirror<D::Tracking>> {
         let layout = source.layout();
         let row_ids = match layout.has_key {
@@ -400,6 +430,7 @@ impl<D: Database> Driver<'_, D> {
             row_ids,
             next: start,
             copy: Some(CopyProgress {
+                stored_rows,
                 start,
                 time_ms,
                 is_exact: !source.has_ordered_key() || (D::HAS_LOG && prepared.needs_snapshot),

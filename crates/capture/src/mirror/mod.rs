@@ -42,6 +42,7 @@ mod waiting;
 
 pub use batch::not_visible;
 pub use catalog::missing_source;
+pub use guards::StoredRows;
 pub use members::{MirrorName, member_name, members_of};
 pub use polled::PollProgress;
 pub use privacy::revealing_row_ids;

@@ -1,5 +1,6 @@
 //! The progress of a mirror without a log. Its `next` is the database's time before its latest committed read.
 
+use super::guards::StoredRows;
 use super::source::Tracking;
 use super::state::{Capture, Compared, CopyProgress, Mirror, Repair};
 use crate::{Lsn, Scope};
@@ -62,6 +63,7 @@ impl<T: Tracking> Mirror<T> {
                     is_exact: false,
                     is_atomic: false,
                     replaces: false,
+                    stored_rows: StoredRows::Replaced,
                     cursor,
                     rows,
                 };

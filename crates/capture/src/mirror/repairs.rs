@@ -11,7 +11,7 @@ use super::batch::TableShare;
 use super::driver::Driver;
 use super::source::{Database, SourceTable, Tracking};
 use super::state::{Compared, Mirror, Phase, Repair};
-use super::target::{Checkpoint, Comparer, News, Options, Status, Tables, Target};
+use super::target::{Checkpoint, Comparer, News, Options, Profile, Status, Tables, Target};
 use crate::rows::references::tuples;
 use crate::rows::superseded::Superseded;
 use crate::{Chunk, CopyPlan, Layout, Lsn, Ranges, Rank, RowsWith, Scope};
@@ -179,7 +179,11 @@ impl<D: Database> Driver<'_, D> {
         if is_read || !is_due(last, now, source.rows(), options) {
             return Ok(());
         }
-        let can_compare = self.target.profile(table).await?.can_compare;
+        let Profile {
+            can_compare,
+            appends,
+            ..
+        } = self.target.profile(table).await?;
         // An insert that the stream delivered after the comparison would undo the row's later, unlogged update.
         let until = self.database.mark().await?;
         self.repairs.read.insert(table.to_owned());
@@ -192,12 +196,17 @@ impl<D: Database> Driver<'_, D> {
         let has_missed = !can_compare && last.is_some_and(|last| last.activity < activity);
         let code = WarningCode::NoReplicaIdentity;
         if has_missed && !self.target.accepts_missed_changes(table, code).await? {
+            if let Some(guard) = appends.then(|| self.capture_mut().guard(table)).flatten() {
+                guard.is_doubted = true;
+                self.forget(table);
+                let message = "comparing it with the source, because the server has counted updates or deletes";
+                self.target.report(News::Event(table, message));
+                return Ok(());
+            }
             if let Some(mirror) = self.mirror_mut(table) {
                 mirror.doubt(Scope::Whole, until);
             }
-            let changes = "rows of a source without a replica identity were updated or deleted";
-            let prevention = "to have such changes logged, give the source a primary key or REPLICA IDENTITY FULL";
-            self.halt_for_missed(table, changes, prevention);
+            self.halt_for_unlogged_updates(table);
         }
         Ok(())
     }

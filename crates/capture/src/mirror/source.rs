@@ -299,6 +299,11 @@ pub trait Catalog: Connector {
         None
     }
 
+    /// What a source may have lost since it was tracked, if the log of that time is gone.
+    fn gap_loss(_known: &Self::Tracking, source: &Self::Table) -> Option<SourceLoss> {
+        source.is_partitioned().then_some(SourceLoss::Partitions)
+    }
+
     /// About how many bytes the checkpoint needs to track a source.
     fn tracked_bytes(source: &Self::Table) -> usize;
 

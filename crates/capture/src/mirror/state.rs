@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use tidegate_change::pipeline::LogExtent;
 use tidegate_change::{SharedMap, shared_map};
 
-use super::guards::CopyGuard;
+use super::guards::{CopyGuard, StoredRows};
 use super::members::{MirrorName, member_name, members_of};
 use super::source::Tracking;
 use super::target::Lag;
@@ -105,6 +105,9 @@ pub enum Phase {
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(super) struct CopyProgress {
+    /// What it does with the table's rows.
+    #[serde(default, skip_serializing_if = "StoredRows::are_replaced")]
+    pub(super) stored_rows: StoredRows,
     pub(super) start: Lsn,
     pub(super) time_ms: i64,
     /// Whether it reads one snapshot. Such a copy cannot be resumed.
@@ -308,7 +311,28 @@ impl<L: Clone, T: Tracking> Capture<L, T> {
         }
         if table.is_none() {
             self.position = None;
-            self.guards.clear();
+            // A new stream may have other positions.
+            for guard in self.guards.values_mut() {
+                (guard.from, guard.has_gap) = (Lsn::default(), true);
+            }
+        }
+    }
+
+    /// Forgets everything but the guards, for a new stream.
+    pub fn restart(&mut self)
+    where
+        Self: Default,
+    {
+        *self = Self {
+            guards: std::mem::take(&mut self.guards),
+            ..Self::default()
+        };
+    }
+
+    /// Keeps what is known about the sources of a table or member, for the checks before its next copy.
+    pub fn guard_all(&mut self, name: &str) {
+        for name in self.mirror_names(name) {
+            self.guard(&name);
         }
     }
 
@@ -339,6 +363,8 @@ impl<L: Clone, T: Tracking> Capture<L, T> {
                 source,
                 from: earlier.map_or(next, |guard| guard.from.max(next)),
                 is_gone: earlier.is_some_and(|guard| guard.is_gone),
+                has_gap: false,
+                is_doubted: earlier.is_some_and(|guard| guard.is_doubted),
             };
             self.guards.insert(table.to_owned(), guard);
         }

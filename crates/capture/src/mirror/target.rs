@@ -12,6 +12,7 @@ pub use tidegate_change::pipeline::Lag;
 use tidegate_change::spec::TextComparisons;
 use tidegate_change::{Error, Result, Warning, WarningCode};
 
+use super::guards::StoredRows;
 use crate::{CopyPlan, Layout, Lsn, Ranges, RemoteFile, RowIds, Staged, StagingMemory};
 
 /// How a pipeline runs.
@@ -71,6 +72,8 @@ pub struct Profile {
     pub filters_rows: bool,
     /// Whether correcting its differences from the source is what its settings ask for.
     pub can_compare: bool,
+    /// Whether it has `mode: append`.
+    pub appends: bool,
     /// Whether it keeps earlier versions or deleted rows.
     pub keeps_history: bool,
 }
@@ -403,12 +406,14 @@ pub trait Tables {
     /// What an existing table's settings allow.
     fn profile<'a>(&'a self, table: &'a str) -> BoxFuture<'a, Result<Profile>>;
 
-    /// Creates or alters a table for a new copy. `is_indexed` if an index of the source has the key.
+    /// Creates or alters a table for a new copy. `is_indexed` if an index of the source has the key. It fails with
+    /// `TABLE_DIFFERS` if the table is to keep its rows, and cannot.
     fn prepare<'a>(
         &'a mut self,
         table: &'a str,
         layout: &'a Layout,
         is_indexed: bool,
+        stored_rows: StoredRows,
     ) -> BoxFuture<'a, Result<Prepared>>;
 
     /// Returns the work of giving a table other columns, which may rewrite it.

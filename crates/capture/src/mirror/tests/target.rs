@@ -430,6 +430,7 @@ impl mirror::Tables for Tables {
                 is_faithful: true,
                 filters_rows: false,
                 can_compare: true,
+                appends: false,
                 keeps_history: self.keeps_history,
             })
         })
@@ -440,6 +441,7 @@ impl mirror::Tables for Tables {
         table: &'a str,
         layout: &'a Layout,
         _: bool,
+        _: crate::mirror::StoredRows,
     ) -> BoxFuture<'a, Result<Prepared>> {
         Box::pin(async move {
             drop(self.world.step()?);
