@@ -72,9 +72,15 @@ pub fn change_file(attempt: AttemptId, n: u32) -> String {
     format!("cdc-{attempt}-{n}.parquet")
 }
 
-/// Path of a staged commit.
+/// Path of a staged commit. It has no directory of its own, because Azure's Data Lake Storage never removes one.
 #[must_use]
 pub fn staged_commit(attempt: AttemptId, version: TableVersion) -> String {
+    format!("{STAGED_DIRECTORY}/{attempt}-{version}.json")
+}
+
+/// Path of a staged commit up to protocol 12.
+#[must_use]
+pub fn nested_staged_commit(attempt: AttemptId, version: TableVersion) -> String {
     format!("{STAGED_DIRECTORY}/{attempt}/{version}.json")
 }
 
@@ -121,6 +127,12 @@ pub fn attempt_of(path: &str) -> Option<AttemptId> {
     if let Some(uuid) = name.strip_prefix("deletion_vector_") {
         let uuid = uuid::Uuid::parse_str(uuid.strip_suffix(".bin")?).ok()?;
         return crate::dv::attempt_of(uuid).map(|(attempt, _)| attempt);
+    }
+    if let Some(stem) = name
+        .strip_suffix(".json")
+        .filter(|_| directory == STAGED_DIRECTORY)
+    {
+        return parse_attempt(stem.rsplit_once('-')?.0);
     }
     if directory.starts_with(PRIVATE_DIRECTORY) && name.ends_with(".json") {
         return parse_attempt(directory.rsplit_once('/')?.1);
@@ -171,6 +183,7 @@ mod tests {
             format!("c=1/{}", data_file(FileLevel::Fresh, attempt, 0)),
             format!("_change_data/c=1/{}", change_file(attempt, 1)),
             staged_commit(attempt, TableVersion(4)),
+            nested_staged_commit(attempt, TableVersion(4)),
             state_file(attempt, 2),
             index_run(attempt, 2),
             rejects_file(attempt, 2),

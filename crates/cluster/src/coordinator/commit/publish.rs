@@ -24,6 +24,7 @@ use crate::coordinator::log::presence::is_obsolete;
 use crate::coordinator::log::references::files_of_attempt;
 use crate::coordinator::log::resolved_spec;
 use crate::coordinator::log::{presence, references};
+use crate::format::Feature;
 use crate::metadata::{
     Abort, CommitBytes, Entry, Finalize, Outcome, Pending, Rebase, SlotEvidence, TableId,
     TableState,
@@ -202,8 +203,12 @@ impl Publisher {
             CommitBytes::Inline(text) => Some(Bytes::copy_from_slice(text.as_bytes())),
             CommitBytes::Staged => {
                 let attempt = self.cluster.attempt_id(pending.opened.index);
-                let staged = names::staged_commit(attempt, pending.version);
-                log.root().read_if_there(&staged).await?
+                let [flat, nested] = [names::staged_commit, names::nested_staged_commit]
+                    .map(|path| path(attempt, pending.version));
+                match log.root().read_if_there(&flat).await? {
+                    None => log.root().read_if_there(&nested).await?,
+                    found => found,
+                }
             }
         };
         Ok(bytes.filter(|bytes| Digest::of(bytes) == pending.commit_digest))
@@ -363,7 +368,13 @@ impl Publisher {
         version: TableVersion,
         draft: &CommitDraft,
     ) -> Result<CommitBytes> {
-        let path = names::staged_commit(self.cluster.attempt_id(attempt), version);
+        let is_flat = Feature::RERUNS.is_in(self.cluster.known_state().protocol);
+        let path = if is_flat {
+            names::staged_commit
+        } else {
+            names::nested_staged_commit
+        };
+        let path = path(self.cluster.attempt_id(attempt), version);
         log.root().write(&path, draft.bytes.clone()).await?;
         Ok(CommitBytes::Staged)
     }
@@ -378,11 +389,7 @@ impl Publisher {
 /// Removes the staged commits of an attempt, which a rebase may have made several.
 async fn remove_staged(log: &DeltaLog, attempt: AttemptId) -> Result<()> {
     let root = log.root();
-    let staged = names::staged_commit(attempt, TableVersion(0));
-    let directory = staged
-        .rsplit_once('/')
-        .map_or(staged.as_str(), |(directory, _)| directory);
-    let directory = root.location(directory)?;
+    let directory = root.location(names::STAGED_DIRECTORY)?;
     let failed = |e: object_store::Error| {
         Error::new(Code::Io, format!("failed to clear {directory}")).with_source(e)
     };
@@ -392,7 +399,15 @@ async fn remove_staged(log: &DeltaLog, attempt: AttemptId) -> Result<()> {
         .try_collect()
         .await
         .map_err(failed)?;
-    for object in listed {
+    let is_own = |object: &&object_store::ObjectMeta| {
+        let below = object.location.as_ref().strip_prefix(directory.as_ref());
+        below.is_some_and(|below| {
+            below.ends_with(".json")
+                && names::attempt_of(&format!("{}{below}", names::STAGED_DIRECTORY))
+                    == Some(attempt)
+        })
+    };
+    for object in listed.iter().filter(is_own) {
         root.store()
             .delete(&object.location)
             .await

@@ -69,6 +69,7 @@ impl Member {
                 check_integrity: options.check_integrity,
                 write_mode: options.write_mode,
                 cache_bytes: options.cache_bytes,
+                is_replica: options.is_replica,
             };
             let new = || new_identity(options);
             let opened = Store::open(directory, &store_options, new)

@@ -59,6 +59,9 @@ pub struct MemberOptions {
     /// openraft counts it in two parts: nobody may be elected while a leader's lease may last, which is its
     /// greatest election time; then a random election time passes.
     pub election: Duration,
+    /// Whether a compute node's log is discarded, to be received again. It is only a copy, and after a restore of the
+    /// metadata nodes, it has entries that they have forgotten, under the indexes of their new ones.
+    pub is_replica: bool,
     /// The id that a new directory gets. By default it is random.
     pub new_node: Option<crate::metadata::NodeId>,
     /// Verify every page of the file when it is opened, not only what is read.
@@ -80,6 +83,7 @@ impl MemberOptions {
         Self {
             new_directory,
             wait_lock: false,
+            is_replica: false,
             step_hook: None,
             random,
             transport,

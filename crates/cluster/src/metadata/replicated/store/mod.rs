@@ -55,6 +55,8 @@ pub(crate) struct StoreOptions {
     pub(crate) write_mode: WriteMode,
     /// Bytes of entries to keep in memory beside those that are not durable yet.
     pub(crate) cache_bytes: usize,
+    /// Whether to discard the log of a compute node.
+    pub(crate) is_replica: bool,
 }
 
 /// An open store. Close it before the lock of its directory goes.
@@ -88,16 +90,17 @@ impl Store {
             step_hook: options.step_hook.clone(),
             check_integrity: options.check_integrity,
         };
-        let database = match SharedDatabase::open(directory, &file)? {
-            Some(database) => database,
-            None => {
-                let identity = new();
-                SharedDatabase::create(directory, &file, |database| {
-                    disk::fill(database, &identity)
-                })?
-            }
+        let create = |identity| {
+            SharedDatabase::create(directory, &file, |database| disk::fill(database, &identity))
         };
-        let loaded = Loaded::read(&database).inspect_err(|_| database.close())?;
+        let mut database =
+            SharedDatabase::open(directory, &file)?.map_or_else(|| create(new()), Ok)?;
+        let mut loaded = Loaded::read(&database).inspect_err(|_| database.close())?;
+        if options.is_replica && loaded.state.state.compute.contains(&loaded.identity.node) {
+            database.close();
+            database = create(loaded.identity)?;
+            loaded = Loaded::read(&database).inspect_err(|_| database.close())?;
+        }
         let failure = Arc::new(FailureCell::default());
         let disk = Disk::new(
             database.clone(),

@@ -22,6 +22,7 @@ use crate::metadata::{ClusterId, CreateTable, Entry, NodeId, TableId};
 
 pub(super) fn options(hook: Option<Arc<dyn StepHook>>, mode: WriteMode) -> StoreOptions {
     StoreOptions {
+        is_replica: false,
         step_hook: hook,
         check_integrity: false,
         write_mode: mode,
