@@ -163,7 +163,7 @@ pub(crate) enum Command {
     /// Return a table to an earlier version, undoing the batches after it.
     Restore(crate::commands::recovery::RestoreArguments),
     /// Register all tables of the lake after metadata was lost or restored from a backup.
-    Recover,
+    Recover(crate::commands::recovery::RecoverArguments),
     /// Check a table's files and key index, or compare it with a dump of its source.
     Verify(maintenance::VerifyArguments),
     /// List, show, wait for and cancel batches.

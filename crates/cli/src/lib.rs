@@ -91,7 +91,7 @@ fn dispatch(context: &Context, command: Command) -> Result<Served> {
             }
             Command::Erase(arguments) => commands::privacy::erase::run(context, arguments).await,
             Command::Restore(arguments) => commands::recovery::restore(context, arguments).await,
-            Command::Recover => commands::recovery::recover(context).await,
+            Command::Recover(arguments) => commands::recovery::recover(context, arguments).await,
             Command::Vacuum(arguments) => commands::maintenance::vacuum(context, arguments).await,
             Command::Verify(arguments) => commands::maintenance::verify(context, arguments).await,
             Command::Mirror(arguments) => Box::pin(edition::mirror(context, arguments)).await,

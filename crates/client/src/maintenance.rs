@@ -48,10 +48,13 @@ impl Client {
     ///
     /// # Errors
     /// If the lake cannot be listed or holds no table. The failure of one table is reported in its entry.
-    pub async fn recover_lake(&self) -> Result<Vec<v1::RecoveredTable>> {
+    pub async fn recover_lake(
+        &self,
+        request: v1::RecoverLakeRequest,
+    ) -> Result<Vec<v1::RecoveredTable>> {
         let response = self.call(Repeat::Always, |channel| async move {
             maintenance_service(channel)
-                .recover_lake(self.request(v1::RecoverLakeRequest {}))
+                .recover_lake(self.request(request))
                 .await
         });
         Ok(response.await?.into_inner().tables)

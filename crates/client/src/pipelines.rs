@@ -207,14 +207,15 @@ impl Client {
         Ok(response.await?.into_inner())
     }
 
-    /// Removes a pipeline, keeping its tables.
+    /// Removes a pipeline, keeping its tables. `force` drops a mirror whose database is unreachable.
     ///
     /// # Errors
     /// `NOT_FOUND`.
-    pub async fn drop_pipeline(&self, name: &str) -> Result<()> {
+    pub async fn drop_pipeline(&self, name: &str, force: bool) -> Result<()> {
         let response = self.call(Repeat::WhenNotDone, |channel| async move {
             let message = v1::DropPipelineRequest {
                 name: name.to_owned(),
+                force,
             };
             let mut service = pipeline_service(channel);
             service.drop_pipeline(self.request(message)).await

@@ -57,6 +57,7 @@ pub use export::{Exported, export};
 pub use input::FileSelection;
 pub use input::source::{LocalFile, LocalInput, LocalStream, SourceArgument, local_files};
 pub use lake::Lake;
+pub use lake::owner::{LakeOwner, OwnerChoice, OwnerFile};
 pub use monitoring::redacted_message;
 pub use reader::Reader;
 pub use reader::description::{HistoryLine, TableCondition, TableDescription, TableListing};

@@ -16,7 +16,7 @@ pub use catalog::api::{Api, Login, Secret};
 pub use catalog::glue::Glue;
 pub use catalog::iceberg_rest::IcebergRest;
 pub use catalog::location::{EntryLocation, shared_location_warning};
-pub use catalog::registration::{deregister, register, registered};
+pub use catalog::registration::{deregister, forget_registrations, register, registered};
 pub use catalog::rest;
 pub use catalog::unity::Unity;
 pub use catalog::{Catalog, CatalogKind, Entry, Listing};

@@ -35,7 +35,7 @@ pub use tidegate_engine::privacy::require_complete;
 pub use tidegate_engine::{
     ApplyOptions, BatchObserver, BatchPhase, BatchProgress, CatalogStatus, ConflictCounts,
     ErasureSearch, FileFormat, FileSelection, HistoryLine, IcebergStatus, KeyRangeInfo, Lake,
-    Limits, LocalFile, LocalInput, OpenOptions, Optimized, ProducerSequence, Reader,
+    Limits, LocalFile, LocalInput, OpenOptions, Optimized, OwnerChoice, ProducerSequence, Reader,
     RecoveredTable, RefreshMetrics, RemoteStores, Restored, SourceArgument, StopNotes,
     StorageMeter, TableCheck, TableCondition, TableDescription, TableEngine, TableListing,
     VacuumReport, VerifyOptions, iceberg_name, lineage, local_files, memory, open_ticket, stores,

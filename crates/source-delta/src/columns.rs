@@ -101,13 +101,15 @@ async fn follow_names(
     check_hidden(&stored, &changes, if is_frozen { &[] } else { renames })?;
     if is_frozen {
         let drops = changes.dropped.iter().map(|name| (name, None));
-        for (name, to) in drops.chain(renames.iter().map(|(from, to)| (from, Some(to)))) {
-            if let Some(column) = column_of(&stored, name) {
-                let warning = not_followed(table, &column, to);
-                session.warn(Some(table), warning).await?;
-            }
-        }
-        return Ok(());
+        let all = drops.chain(renames.iter().map(|(from, to)| (from, Some(to))));
+        let has_transform = session.transform_of(table).is_some();
+        let warnings = all.filter_map(|(name, to)| {
+            let column = column_of(&stored, name)?;
+            // Without a transform, nothing can give the column its values any more.
+            let is_split = to.is_some() && !has_transform && !stored.spec.omits_column(&column);
+            Some(not_followed(table, &column, to, is_split))
+        });
+        return crate::restore::stop_or_warn(session, table, warnings.collect()).await;
     }
     for name in &changes.dropped {
         sink.alter(table, &|stored| Ok(dropping(stored, name, renames)))
@@ -266,7 +268,7 @@ fn adding_again(
     Ok(spec)
 }
 
-fn not_followed(table: &str, column: &str, to: Option<&String>) -> Warning {
+fn not_followed(table: &str, column: &str, to: Option<&String>, is_split: bool) -> Warning {
     let name = suggested_name(column);
     let (what, clause) = match to {
         Some(to) => (
@@ -275,10 +277,19 @@ fn not_followed(table: &str, column: &str, to: Option<&String>) -> Warning {
         ),
         None => ("dropped", format!("DROP COLUMN {name}")),
     };
-    let message = format!(
-        "the source {what} this column, and a table with a transform or `schema_evolution: none` is not altered; \
-         to follow, run: tidegate sql {}",
+    let cause = format!(
+        "the source {what} this column, and a table with a transform or `schema_evolution: none` is not altered"
+    );
+    let remedy = format!(
+        "to follow, run: tidegate sql {}",
         shell_word(&format!("ALTER TABLE {table} {clause}"))
     );
-    Warning::new(WarningCode::SourceColumnDiverged, message).in_column(column)
+    let code = if is_split {
+        WarningCode::ColumnSplit
+    } else {
+        WarningCode::SourceColumnDiverged
+    };
+    Warning::new(code, cause)
+        .with_remedy(remedy)
+        .in_column(column)
 }

@@ -172,6 +172,8 @@ async fn run(session: &mut Session, source: &str) -> Result<()> {
         let origin = Origin::open(&session.host, source, earlier)
             .await
             .map_err(|e| e.context(format!("source {source}")))?;
+        // An earlier error of the source has passed, even if there is nothing to commit.
+        session.checkpoint.error = None;
         while advance(session, &origin, source).await? {
             session.answer_requests().await?;
         }

@@ -7,7 +7,7 @@ use arrow::datatypes::DataType;
 use bytes::Bytes;
 use tidegate_apply::SourceInput;
 use tidegate_change::spec::{ScdType, TableMode};
-use tidegate_change::{Code, Error, Result, Snapshot, Warning, WarningCode};
+use tidegate_change::{Code, Error, Result, Snapshot, TableSpec, Warning, WarningCode};
 use tidegate_decode::routing::names_its_table;
 use tidegate_decode::{FileFormat, SUCCESS_MARKER, looks_empty, part_series, uncompressed_name};
 use tidegate_stream::host::blocking;
@@ -40,6 +40,23 @@ impl Grouping {
     pub(crate) fn export_named(&self, name: &str) -> Result<Export> {
         self.names.export(name, &self.version_type)
     }
+}
+
+/// Leaves out the directories that give the version, which would change every row in every export. A column stays if a
+/// setting asks for it.
+fn without_columns(mut spec: TableSpec, columns: Vec<String>) -> TableSpec {
+    for name in columns {
+        let is_wanted = spec.column_list.is_some()
+            || spec.schema.is_some()
+            || spec.keys.contains(&name)
+            || spec.partition_by.contains(&name)
+            || spec.cluster_by.contains(&name)
+            || spec.source.columns.contains_key(&name);
+        if !is_wanted && !spec.excludes(&name) {
+            spec.except_column_list.get_or_insert_default().push(name);
+        }
+    }
+    spec
 }
 
 impl FileReader<'_> {
@@ -439,6 +456,19 @@ impl FileReader<'_> {
                 SourceInput::Bytes(Bytes::new()),
                 None,
             ));
+        }
+        if let Some(file) = parts
+            .all()
+            .next()
+            .filter(|_| self.session.stored(table).is_none())
+        {
+            let columns = grouping
+                .names
+                .version_columns(&file.name, &grouping.version_type);
+            self.session
+                .ensure_table_with(table, &[], |spec| Ok(without_columns(spec, columns)))
+                .await?;
+            self.load_ledger(table).await?;
         }
         let head = self.record(table, &[], entries).await?;
         let export = parts.export;

@@ -85,7 +85,7 @@ pub trait Source: Section {
         Box::pin(ready(Ok(None)))
     }
 
-    /// Prepares to drop a pipeline, and fails if it must not be dropped yet.
+    /// Prepares to drop a pipeline, and fails if it must not be dropped yet, unless the user forces it.
     ///
     /// Every kind is asked, because the pipeline's file may be lost, or may name another source by now.
     fn release<'a>(
@@ -93,6 +93,7 @@ pub trait Source: Section {
         _name: &'a str,
         _head: &'a Checkpoint,
         _spec: Option<&'a StreamSpec>,
+        _force: bool,
     ) -> BoxFuture<'a, Result<Option<Cleanup>>>
     where
         Self: Sized,

@@ -16,9 +16,9 @@ use tidegate_client::v1;
 use tidegate_query::{LoggedBatch, Rows, StreamedChanges};
 use tidegate_server::access::Caller;
 use tidegate_server::{
-    ApplyOptions, FileFormat, HistoryLine, Limits, Optimized, ProducerSequence, RecoveredTable,
-    Restored, SourceArgument, StorageMeter, TableCheck, TableDescription, TableListing,
-    VacuumReport, VerifyOptions, open_ticket,
+    ApplyOptions, FileFormat, HistoryLine, Limits, Optimized, OwnerChoice, ProducerSequence,
+    RecoveredTable, Restored, SourceArgument, StorageMeter, TableCheck, TableDescription,
+    TableListing, VacuumReport, VerifyOptions, open_ticket,
 };
 use v1::BatchState;
 use v1::TableSource;
@@ -216,8 +216,8 @@ impl Backend for Local<'_> {
         self.context.writer().await?.restore(table, version).await
     }
 
-    async fn recover_lake(&self) -> Result<Vec<RecoveredTable>> {
-        self.context.writer().await?.recover_lake().await
+    async fn recover_lake(&self, choice: Option<OwnerChoice>) -> Result<Vec<RecoveredTable>> {
+        self.context.writer().await?.recover_lake(choice).await
     }
 
     async fn vacuum(&self, table: &str, dry_run: bool) -> Result<VacuumReport> {

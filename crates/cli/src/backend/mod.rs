@@ -12,8 +12,8 @@ use tidegate_client::flight::{ExportRequest, Ticket};
 use tidegate_client::v1;
 use tidegate_query::{Rows, StreamedChanges};
 use tidegate_server::{
-    HistoryLine, Optimized, RecoveredTable, Restored, TableCheck, TableDescription, TableListing,
-    VacuumReport,
+    HistoryLine, Optimized, OwnerChoice, RecoveredTable, Restored, TableCheck, TableDescription,
+    TableListing, VacuumReport,
 };
 use v1::TableSource;
 
@@ -90,7 +90,7 @@ pub(crate) trait Backend: Send + Sync {
     async fn restore(&self, table: &str, version: TableVersion) -> Result<Restored>;
 
     /// Registers or updates all tables of the lake.
-    async fn recover_lake(&self) -> Result<Vec<RecoveredTable>>;
+    async fn recover_lake(&self, choice: Option<OwnerChoice>) -> Result<Vec<RecoveredTable>>;
 
     /// Deletes expired files.
     async fn vacuum(&self, table: &str, dry_run: bool) -> Result<VacuumReport>;

@@ -2,6 +2,7 @@
 
 use clap::Args;
 use tidegate_change::{Code, Error, Result, TableVersion};
+use tidegate_server::OwnerChoice;
 
 use crate::context::Context;
 use crate::render;
@@ -40,8 +41,21 @@ pub(crate) async fn restore(context: &Context, arguments: RestoreArguments) -> R
     render::object(context, &restored)
 }
 
-pub(crate) async fn recover(context: &Context) -> Result<()> {
-    let report = context.writing_backend()?.recover_lake().await?;
+/// Arguments of `recover`.
+#[derive(Clone, Copy, Debug, Args)]
+pub(crate) struct RecoverArguments {
+    /// The lake replaces the one from which it was moved or restored: continue its replication slots, Kafka groups and
+    /// catalog entries.
+    #[arg(long, conflicts_with = "as_copy")]
+    take_over: bool,
+    /// The lake is a copy: leave those of the original alone. Mirrors get their own slots, and copy their tables again.
+    #[arg(long)]
+    as_copy: bool,
+}
+
+pub(crate) async fn recover(context: &Context, arguments: RecoverArguments) -> Result<()> {
+    let choice = OwnerChoice::from_flags(arguments.take_over, arguments.as_copy)?;
+    let report = context.writing_backend()?.recover_lake(choice).await?;
     render::objects(
         context,
         &report,

@@ -15,6 +15,7 @@ use tidegate_query::LoggedBatch;
 
 use crate::embedded::TableEngine;
 use crate::reader::Reader;
+use crate::{OwnerChoice, OwnerFile};
 
 /// What recovery did with one table.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
@@ -95,11 +96,15 @@ impl TableEngine {
         })
     }
 
-    /// Adopts every unknown Tidegate table of the lake and brings the known ones up to date.
+    /// Adopts every unknown Tidegate table of the lake and brings the known ones up to date. `choice` is for a lake at a
+    /// new place.
     ///
     /// # Errors
     /// If the lake cannot be listed or holds no table. The failure of one table is reported in its entry.
-    pub fn recover_lake(&self) -> BoxFuture<'_, Result<Vec<RecoveredTable>>> {
+    pub fn recover_lake(
+        &self,
+        choice: Option<OwnerChoice>,
+    ) -> BoxFuture<'_, Result<Vec<RecoveredTable>>> {
         Box::pin(async move {
             let mut locations = BTreeSet::from_iter(self.lake().table_locations().await?);
             if locations.is_empty() {
@@ -107,7 +112,19 @@ impl TableEngine {
                 return Err(Error::new(Code::NotFound, message)
                     .with_hint("check --lake, and that the lake is mounted"));
             }
-            let known = Catalog::of(&*self.cluster().state().await?).tables;
+            let state = self.cluster().state().await?;
+            let former_url = match choice {
+                Some(choice) => {
+                    let unique = self.options.random.next_u64();
+                    OwnerFile::new(self.lake(), &state)
+                        .choose(choice, unique)
+                        .await?
+                }
+                None => None,
+            };
+            let has_inherited = choice == Some(OwnerChoice::AsCopy) || former_url.is_some();
+
+            let known = Catalog::of(&state).tables;
             locations.extend(known.iter().map(|table| table.location.clone()));
             let mut report = Vec::new();
             for location in locations {
@@ -120,7 +137,15 @@ impl TableEngine {
                     table,
                     ..RecoveredTable::default()
                 };
-                match Box::pin(self.recover_table(&mut entry)).await {
+                let recovered = async {
+                    if has_inherited {
+                        self.publications
+                            .disinherit(&entry.location, former_url.as_deref())
+                            .await?;
+                    }
+                    self.recover_table(&mut entry).await
+                };
+                match Box::pin(recovered).await {
                     Ok(status) => entry.status = status.to_owned(),
                     Err(error)
                         if matches!(error.code(), Code::InvalidArgument | Code::TableNotFound) =>

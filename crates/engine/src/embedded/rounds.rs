@@ -173,7 +173,9 @@ impl<'a> FileRound<'a> {
         let stops = StopNotes::new(tables, &table);
         let accepted = stops.accepted_for(&owner).await?;
         let is_repeated = committed.is_some() && !takes_rounds;
-        let is_retry = is_repeated && is_named && committed.is_some_and(|(version, _)| version >= round.removals.emptied);
+        let is_retry = is_repeated
+            && is_named
+            && committed.is_some_and(|(version, _)| version >= round.removals.emptied);
         match Box::pin(round.decide(&ledger, &listed, (is_repeated, is_retry), &accepted)).await {
             Ok(verdicts) => Box::pin(round.into_batch(&ledger, verdicts, listed.rounds())).await,
             Err(error) => {

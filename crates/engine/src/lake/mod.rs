@@ -1,5 +1,6 @@
 //! The lake of a directory: where tables may lie, and nowhere else.
 
+pub(crate) mod owner;
 mod remembered;
 mod root;
 

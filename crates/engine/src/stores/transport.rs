@@ -63,6 +63,10 @@ impl HttpService for Service {
         let mut body = body.bytes().await?;
         let xml = str::from_utf8(&body).unwrap_or_default();
         if has_failed {
+            // S3 answers a stalled upload with 400, which the client would not retry.
+            if xml.contains("<Code>RequestTimeout</Code>") {
+                parts.status = StatusCode::SERVICE_UNAVAILABLE;
+            }
             body = without_details(xml).map_or_else(|| body.clone(), Into::into);
         } else if is_batch_delete {
             // The client retries only a failure of the whole request. Deleting the other keys again is harmless.

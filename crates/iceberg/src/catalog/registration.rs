@@ -103,6 +103,17 @@ pub async fn registered(root: &TableRoot, kind: CatalogKind) -> Result<Option<En
         .map(|known| known.table))
 }
 
+/// Forgets a table's entries without calling any catalog.
+///
+/// # Errors
+/// A storage error.
+pub async fn forget_registrations(root: &TableRoot) -> Result<()> {
+    for kind in CatalogKind::ALL {
+        root.delete(path(kind)).await?;
+    }
+    Ok(())
+}
+
 /// Brings an entry up to date. Unless it `checks`, the catalog is called only if the entry must change.
 ///
 /// # Errors

@@ -141,14 +141,15 @@ pub fn stored_names(host: &Host) -> Vec<String> {
 }
 
 /// Stops and removes a pipeline, with its replication slot if it has one. Its tables keep their rows and positions.
+/// `force` drops a mirror whose database is unreachable.
 ///
 /// # Errors
 /// `NOT_FOUND`, or an error of the source database, which says whether the pipeline was removed.
-pub async fn remove(host: &Host, name: &str) -> Result<()> {
+pub async fn remove(host: &Host, name: &str, force: bool) -> Result<()> {
     host.reject_foreground(name)?;
     let record = host.sink.state().await?.pipelines.get(name).cloned();
     let record = record.unwrap_or_default();
-    let cleanups = prepare_release(host, name, &record).await?;
+    let cleanups = prepare_release(host, name, &record, force).await?;
     host.sink.change(name, PipelineChange::Drop).await?;
     published::withdraw(host.sink.tables().directory(), name)?;
     let deleted = match parse_head(&record.checkpoint).map(|head| head.backup) {
@@ -168,7 +169,12 @@ pub async fn remove(host: &Host, name: &str) -> Result<()> {
 }
 
 /// Asks every kind of source what it must remove once the pipeline is dropped.
-async fn prepare_release(host: &Host, name: &str, record: &PipelineRecord) -> Result<Vec<Cleanup>> {
+async fn prepare_release(
+    host: &Host,
+    name: &str,
+    record: &PipelineRecord,
+    force: bool,
+) -> Result<Vec<Cleanup>> {
     // An unreadable checkpoint must not prevent the drop.
     let Ok(head) = parse_head(&record.checkpoint) else {
         return Ok(Vec::new());
@@ -177,7 +183,7 @@ async fn prepare_release(host: &Host, name: &str, record: &PipelineRecord) -> Re
     let spec = local::spec_of(host, name, record).ok();
     let mut cleanups = Vec::new();
     for kind in &KINDS {
-        cleanups.extend((kind.release)(host, name, &head, spec.as_ref()).await?);
+        cleanups.extend((kind.release)(host, name, &head, spec.as_ref(), force).await?);
     }
     Ok(cleanups)
 }

@@ -57,7 +57,7 @@ pub(super) async fn operate(
         PipelineOperation::Verify { table } => {
             Box::pin(verification::request(host, &name, table.as_deref())).await?;
         }
-        PipelineOperation::Drop {} => Box::pin(manage::remove(host, &name)).await?,
+        PipelineOperation::Drop { force } => Box::pin(manage::remove(host, &name, force)).await?,
     }
     Ok(json!({}))
 }

@@ -309,7 +309,7 @@ impl PipelineApi {
         request: Request<v1::DropPipelineRequest>,
     ) -> Reply<v1::DropPipelineResponse> {
         reply(
-            manage::remove(&self.host, &request.get_ref().name)
+            manage::remove(&self.host, &request.get_ref().name, request.get_ref().force)
                 .await
                 .map(|()| v1::DropPipelineResponse {}),
         )

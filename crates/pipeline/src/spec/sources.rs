@@ -116,6 +116,7 @@ type Release = for<'a> fn(
     &'a str,
     &'a Checkpoint,
     Option<&'a StreamSpec>,
+    bool,
 ) -> BoxFuture<'a, Result<Option<Cleanup>>>;
 
 /// The functions of a type that implements [`Source`].
@@ -131,7 +132,7 @@ impl Kind {
         Self {
             downcast: |section| Some(section.downcast_ref::<S>()?),
             progress: S::progress,
-            release: |host, name, head, spec| S::release(host, name, head, spec),
+            release: |host, name, head, spec, force| S::release(host, name, head, spec, force),
         }
     }
 }

@@ -95,7 +95,11 @@ pub enum PipelineOperation {
         table_ids: Option<Vec<String>>,
     },
     /// Removes the pipeline and its replication slot.
-    Drop {},
+    Drop {
+        /// Whether to drop a mirror whose database is unreachable.
+        #[serde(default)]
+        force: bool,
+    },
 }
 
 /// A mirror to set up.

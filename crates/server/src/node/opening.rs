@@ -114,6 +114,7 @@ async fn open_among_others(
     if config.is_compute() {
         // It keeps the id that it has as a plain worker, under which erasures know its disk.
         member.new_node = worker_id(&config.data)?;
+        member.is_replica = true;
     }
     let late = Arc::new(LateWorkers::default());
     let options = OpenOptions {

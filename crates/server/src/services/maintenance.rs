@@ -2,6 +2,7 @@
 
 use tidegate_change::{Code, Error, TableVersion};
 use tidegate_cluster::grpc_methods;
+use tidegate_engine::OwnerChoice;
 use tidegate_rpc::batch::{result_message, version_message};
 use tidegate_rpc::v1;
 use tidegate_rpc::v1::job::Result as Done;
@@ -97,8 +98,10 @@ impl MaintenanceApi {
         &self,
         request: Request<v1::RecoverLakeRequest>,
     ) -> Result<Response<v1::RecoverLakeResponse>, Status> {
+        let choice =
+            OwnerChoice::from_flags(request.get_ref().take_over, request.get_ref().as_copy);
         let report = change(&self.serving, request.metadata(), |embedded| async move {
-            embedded.recover_lake().await
+            embedded.recover_lake(choice?).await
         });
         let tables = report.await?.into_iter().map(|entry| v1::RecoveredTable {
             location: entry.location,

@@ -20,8 +20,8 @@ pub(crate) trait Adapt: Sized {
     /// the log lacks values that the target needs.
     fn adapt(self, target: &Target, stored: Option<&[String]>) -> Result<Self>;
 
-    /// The table, if it has generated columns to choose from.
-    fn with_generated(&mut self) -> Option<&mut tidegate_postgres::Table> {
+    /// The table, if its columns can be chosen.
+    fn as_postgres(&mut self) -> Option<&mut tidegate_postgres::Table> {
         None
     }
 
@@ -38,11 +38,20 @@ pub(crate) async fn choose_columns<T: Adapt>(
     followed: &Followed,
     mut source: T,
 ) -> Result<T> {
-    if let Some(table) = source.with_generated() {
+    if let Some(table) = source
+        .as_postgres()
+        .filter(|table| table.has_generated_columns())
+    {
         Box::pin(GeneratedPolicy::read(host, spec, checkpoint, target))
             .await?
             .following(followed)
             .apply(table);
+    }
+    if let Some(table) = source
+        .as_postgres()
+        .filter(|_| !followed.withheld.is_empty())
+    {
+        table.withhold(|field| followed.withheld.contains_key(field));
     }
     if target.filter.is_some() {
         source.note_filter(target);
@@ -87,8 +96,8 @@ async fn choose_key<T: Adapt>(session: &Session, target: &Target, source: T) -> 
 }
 
 impl Adapt for tidegate_postgres::Table {
-    fn with_generated(&mut self) -> Option<&mut Self> {
-        self.has_generated_columns().then_some(self)
+    fn as_postgres(&mut self) -> Option<&mut Self> {
+        Some(self)
     }
 
     fn note_filter(&mut self, target: &Target) {

@@ -3,6 +3,8 @@
 //! The record must outlive the pipeline, so it is stored with the table, as positions. Each is named after the hash of
 //! one fact that a replica or a physical backup shares with the database, or of its address. Its value is the version
 //! that stored it, so those with the highest value are current.
+//!
+//! Only the address counts for PostgreSQL, because unrelated servers from one image share their system identifier.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -51,7 +53,8 @@ impl RunOrigin {
             .next()
             .filter(|_| is_named)
             .unwrap_or_default();
-        let identity = self.identity.marks_within(database).take(MARKS_MAX);
+        let count = if self.is_of_server { MARKS_MAX } else { 0 };
+        let identity = self.identity.marks_within(database).take(count);
         (
             identity.collect(),
             self.address.marks_within(database).collect(),
@@ -81,8 +84,12 @@ impl RunOrigin {
         {
             return Ok(());
         }
-        let message =
-            format!("it has the rows of another database, which those of {source} would replace");
+        let other = if self.is_of_server {
+            "another database"
+        } else {
+            "another database address"
+        };
+        let message = format!("it has the rows of {other}, which those of {source} would replace");
         Err(Error::new(Code::TableExists, message).with_hint(
             "give the table another `name` in the pipeline file; to replace its rows, pass --replace-tables, or set \
              `replace_tables: true` beside the source's `url`",
@@ -110,7 +117,12 @@ impl MirrorSession {
         let table = MirrorName::parse(name).table;
         let (identity, address) = self.origin.marks(name, source);
         let stored = stored_marks(self.stored(table));
-        if identity.iter().all(|mark| stored.contains(mark.as_str())) {
+        let mut required = if identity.is_empty() {
+            address.iter()
+        } else {
+            identity.iter()
+        };
+        if required.all(|mark| stored.contains(mark.as_str())) {
             return BTreeMap::new();
         }
         let version = self

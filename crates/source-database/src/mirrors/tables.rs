@@ -10,14 +10,14 @@ use futures::stream::BoxStream;
 use futures::{FutureExt, StreamExt};
 use tidegate_capture::mirror::{
     self, Alteration, Altered, Comparer, MemberAlterations, Merged, MirrorName, Prepared, Profile,
-    Tables,
+    StoredRows, Tables,
 };
 use tidegate_capture::{CopyPlan, Layout, Ranges, RowIds, Staged};
 use tidegate_change::numbers::has_decimals;
 use tidegate_change::spec::{
     OnInvalid, OnTruncate, OnUnrepresentable, ScdType, TableMode, TextComparisons,
 };
-use tidegate_change::{Error, LastingWarnings, Result, WarningCode};
+use tidegate_change::{Code, Error, LastingWarnings, Result, WarningCode};
 use tidegate_stream::spec::Target;
 use tidegate_stream::staging::failed;
 
@@ -53,13 +53,21 @@ impl MirrorSession {
         Ok(transform.map_or_else(|| layout.clone(), |transform| transform.output))
     }
 
-    async fn prepare_table(&mut self, table: &str, layout: &Layout) -> Result<Prepared> {
+    async fn prepare_table(
+        &mut self,
+        table: &str,
+        layout: &Layout,
+        stored_rows: StoredRows,
+    ) -> Result<Prepared> {
         let layout = self.received(table, layout).await?;
         let layout = self.marks.add_to(layout, table, self.target(table));
         let layout = self
             .with_decimals(table, layout, &BTreeMap::new(), &[])
             .await?;
         let followed = self.followed(table);
+        if !stored_rows.are_replaced() {
+            return target::prepare_addition(self, table, &layout, &followed).await;
+        }
         let (spec, existed, is_atomic) =
             match target::begin_atomic_copy(self, table, &layout, &followed).await? {
                 Some(spec) => (spec, true, true),
@@ -93,7 +101,7 @@ impl Tables for MirrorSession {
 
     fn guards_rows(&self, name: &str) -> bool {
         let target = self.target(MirrorName::parse(name).table);
-        target.is_some_and(|target| target.on_truncate == OnTruncate::Fail || target.appends())
+        target.is_some_and(Target::guards_rows)
     }
 
     fn has_kept_rows(&self, name: &str) -> Option<bool> {
@@ -201,6 +209,7 @@ impl Tables for MirrorSession {
                     || spec.apply_as_deletes.is_some()
                     || spec.on_invalid == OnInvalid::Quarantine
                     || spec.on_unrepresentable() == OnUnrepresentable::Quarantine,
+                appends,
                 can_compare: !appends && target.on_truncate != OnTruncate::Ignore,
                 keeps_history: spec.stored_as_scd_type == ScdType::Two || spec.is_soft_delete(),
             })
@@ -212,6 +221,7 @@ impl Tables for MirrorSession {
         name: &'a str,
         layout: &'a Layout,
         is_indexed: bool,
+        stored_rows: StoredRows,
     ) -> BoxFuture<'a, Result<Prepared>> {
         Box::pin(async move {
             let MirrorName { table, source } = MirrorName::parse(name);
@@ -222,8 +232,16 @@ impl Tables for MirrorSession {
             let filter_warnings = Box::pin(self.check_filter(name, layout)).await?;
             let warnings = Box::pin(self.hide_before_copy(table, layout)).await?;
             let prepared = match source {
+                _ if !stored_rows.are_replaced()
+                    && (source.is_some() || self.has_transform(name)) =>
+                {
+                    return Err(Error::new(
+                        Code::TableDiffers,
+                        "a merged, filtered or transformed table cannot be compared instead",
+                    ));
+                }
                 Some(source) => Box::pin(self.prepare_member(table, source)).await?,
-                None => Box::pin(self.prepare_table(table, layout)).await?,
+                None => Box::pin(self.prepare_table(table, layout, stored_rows)).await?,
             };
             if prepared.replaces || prepared.is_atomic || !filter_warnings.is_empty() {
                 Box::pin(self.replace_filter_warnings(name, filter_warnings)).await?;
@@ -380,8 +398,8 @@ impl Tables for MirrorSession {
             let received = transform.as_ref().map_or(layout, |own| &own.output);
             let member = source.map(|own| MemberEvents::of(own, received, &stored.resolved));
             let received = member.as_ref().map_or(received, |own| &own.layout);
-            let corrector = Corrector::new(&self.host, stored, received, plan.clone())
-                .with_poll_limit(self, table);
+            let corrector =
+                Corrector::new(&self.host, stored, received, plan.clone()).with_limits(self, table);
             let evaluator = self.evaluator.clone();
             let compare = move |mut files: Vec<Staged>| async move {
                 if let Some(transform) = transform {

@@ -4,17 +4,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use tidegate_capture::mirror::{MirrorName, member_name};
-use tidegate_change::{Code, Error, Result};
+use tidegate_change::{Code, Error, Result, WarningCode};
 use tidegate_privacy::identity::{
     Ancestry, Descent, Followed, MemberColumns, Needed, Rules, SourceIdentity, compare_with_table,
     find_suspicions, former_tables, inherit_hiding, lineage, stop, suspect_unseen_renames,
+    take_withheld,
 };
 use tidegate_stream::session::Session;
-use tidegate_stream::spec::{Target, is_merged};
+use tidegate_stream::spec::Target;
 
 use super::suspicions::{guard_reused_names, open_suspicions};
 use super::withheld::{check_replacement, has_stored_target, restriction};
-use crate::progress::HasDatabase;
+use crate::progress::{HasDatabase, HasDatabaseTable};
+use crate::target::renamed;
+use crate::warnings::{WarningScope, end_warning, warn_once};
 
 /// The results of a review.
 #[derive(Debug, Default)]
@@ -91,6 +94,39 @@ pub(crate) async fn review(
                 review.findings.stops.extend(stops);
             }
         }
+    }
+    if only.is_none() && !is_polled {
+        Box::pin(report_withheld(review.session, review.findings)).await?;
+    }
+    Ok(())
+}
+
+/// Warns of the columns that tables leave out, until none remains.
+async fn report_withheld(session: &mut Session, findings: &Findings) -> Result<()> {
+    let code = WarningCode::ColumnWithheld;
+    for (table, followed) in &findings.followed {
+        let scope = WarningScope::Table(table);
+        if followed.withheld.is_empty() {
+            let progress = session.checkpoint.tables.get(table);
+            if progress.is_some_and(|progress| progress.database().raised.contains(code, None)) {
+                end_warning(session, scope, code).await?;
+            }
+            continue;
+        }
+        let spec = session.host.sink.resolved(table).await?.spec;
+        for (field, hidden) in &followed.withheld {
+            let name = renamed(&spec, field);
+            let reason = format!(
+                "no source column has the hidden name {hidden}, which a migration may have added and renamed"
+            );
+            let error = spec.uncertain_column(name, &reason);
+            let message = format!(
+                "it is not stored, because {reason}; {}",
+                error.hint().unwrap_or_default()
+            );
+            warn_once(session, scope, code, Some(name), message).await?;
+        }
+        scope.raised(session).insert(code, None);
     }
     Ok(())
 }
@@ -250,17 +286,22 @@ impl Review<'_> {
             let merged = rules
                 .stored
                 .as_ref()
-                .filter(|stored| is_merged(&stored.spec));
+                .filter(|stored| stored.spec.is_merged());
             merged
                 .map(|_| member_columns(self.session, target))
                 .unwrap_or_default()
         });
         let suspicions = find_suspicions(identity, members, &lineage, followed, &reused);
-        let open = open_suspicions(self.session, source, &rules, suspicions).await?;
+        let mut open = open_suspicions(self.session, source, &rules, suspicions).await?;
+        needed.suspects.extend(open.keys().cloned());
+        if target.poll.is_none() {
+            followed
+                .withheld
+                .extend(take_withheld(identity, &rules, &mut open));
+        }
         if let Some(error) = stop(source, identity, &rules, &open) {
             self.findings.stops.insert(member, error);
         }
-        needed.suspects.extend(open.into_keys());
         Ok(())
     }
 }

@@ -9,7 +9,6 @@ use tidegate_change::spec::{ResolvedSpec, SOURCE_TABLE};
 use tidegate_privacy::identity::{Lineage, Rules, SourceIdentity, Suspicions, reused_names};
 use tidegate_query::ReadOptions;
 use tidegate_stream::session::Session;
-use tidegate_stream::spec::is_merged;
 
 /// Guards the stored columns whose names may have passed to others, and returns them. What the user allowed for the
 /// former column does not apply to the new one.
@@ -22,7 +21,7 @@ pub(super) async fn guard_reused_names(
     let is_merged = rules
         .stored
         .as_ref()
-        .is_some_and(|stored| is_merged(&stored.spec));
+        .is_some_and(|stored| stored.spec.is_merged());
     let reused = reused_names(identity, lineage, is_merged);
     if !reused.is_empty() {
         let derive = |stored: &ResolvedSpec| {

@@ -15,6 +15,9 @@ pub(crate) type Capture = mirror::Capture<Log, Tracked>;
 pub(crate) struct Log {
     /// Stored before the slot is created, so that none is left behind.
     pub(crate) slot: Slot,
+    /// Whether the mirror was dropped, and only its slot remains.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_dropped: bool,
     pub(crate) anchor: Anchor,
     pub(crate) retention: Option<Retention>,
     /// The source tables that were reported because they cannot be mirrored.

@@ -36,8 +36,30 @@ pub(crate) struct ComparedSides {
 
 impl ComparedSides {
     pub(crate) fn of(resolved: &ResolvedSpec, source: &Layout) -> Result<Self> {
+        Self::new(
+            resolved,
+            source,
+            source.has_key && resolved.spec.mode != TableMode::Append,
+        )
+    }
+
+    /// The same, but an append table is compared by its source's key if it stores that. A changed row then differs from a
+    /// new one.
+    pub(crate) fn by_source_key(resolved: &ResolvedSpec, source: &Layout) -> Result<Self> {
+        let (spec, hidden) = (&resolved.spec, resolved.hidden());
+        let is_stored = |key: &String| {
+            let name = crate::target::renamed(spec, key);
+            hidden.get(name).is_none() && !spec.omits_column(name)
+        };
+        Self::new(
+            resolved,
+            source,
+            source.has_key && source.keys().iter().all(is_stored),
+        )
+    }
+
+    fn new(resolved: &ResolvedSpec, source: &Layout, has_key: bool) -> Result<Self> {
         let (spec, stored) = (&resolved.spec, resolved.layout()?.columns);
-        let has_key = source.has_key && spec.mode != TableMode::Append;
         let keys = source.key_positions.iter().copied().filter(|_| has_key);
         let others = (0..source.fields.len())
             .filter(|at| !source.key_positions.contains(at) || (source.has_key && !has_key));

@@ -20,6 +20,7 @@ use tidegate_query::compare::{Comparison, Correction, Join};
 use tidegate_query::{QueryMemory, ReadOptions, Rows};
 use tidegate_stream::host::Host;
 use tidegate_stream::session::Session;
+use tidegate_stream::spec::Target;
 use tidegate_stream::staging::failed;
 
 use super::events;
@@ -43,6 +44,8 @@ pub(crate) struct Corrector {
     plan: CopyPlan,
     memory: QueryMemory,
     max_delete_fraction: Option<f64>,
+    /// Whether the table is an append table that follows a log, and so can only gain rows.
+    only_adds: bool,
 }
 
 /// Fails if correcting the differences would delete more than this fraction of a table's rows.
@@ -59,6 +62,26 @@ pub(crate) fn check_deletes(limit: Option<f64>, comparison: &Comparison) -> Resu
         }
         _ => Ok(()),
     }
+}
+
+/// Fails unless an append table only lacks rows, or also has others that it `may_keep`.
+fn check_addition(comparison: &Comparison, has_key: bool, may_keep: bool) -> Result<()> {
+    let Comparison {
+        different,
+        extra,
+        missing,
+        ..
+    } = *comparison;
+    let message = if different > 0 {
+        format!("{different} of its rows have other values in the source")
+    } else if extra > 0 && !may_keep {
+        format!("the source lacks {extra} of its rows")
+    } else if extra > 0 && missing > 0 && !has_key {
+        format!("it has no key, so the {missing} rows that it lacks may be changed ones")
+    } else {
+        return Ok(());
+    };
+    Err(Error::new(Code::TableDiffers, message))
 }
 
 /// The rows that a table loses if its differences are corrected. Without a key, a changed row is both extra and missing.
@@ -137,14 +160,17 @@ impl Corrector {
             plan,
             memory: host.sink.tables().memory().queries(),
             max_delete_fraction: None,
+            only_adds: false,
         }
     }
 
-    /// Enforces the `max_delete_fraction` of a table that is polled.
-    pub(crate) fn with_poll_limit(mut self, session: &Session, table: &str) -> Self {
+    /// Enforces the `max_delete_fraction` of a table that is polled, and protects the rows of any other append table.
+    pub(crate) fn with_limits(mut self, session: &Session, table: &str) -> Self {
         let target = session.target(table);
         if target.is_some_and(|target| target.poll.is_some()) {
             self.max_delete_fraction = self.spec().max_delete_fraction;
+        } else {
+            self.only_adds = target.is_some_and(Target::appends);
         }
         self
     }
@@ -156,7 +182,12 @@ impl Corrector {
     /// The corrections for the source's rows, and their counts.
     pub(crate) async fn run(&self, files: Vec<Staged>) -> Result<(Vec<Staged>, Comparison)> {
         let (layout, ranges) = (&self.layout, self.plan.ranges.as_ref());
-        let sides = ComparedSides::of(&self.stored.resolved, layout)?;
+        let sides = if self.only_adds {
+            ComparedSides::by_source_key
+        } else {
+            ComparedSides::of
+        };
+        let sides = sides(&self.stored.resolved, layout)?;
         let masks = sides.masks.as_ref();
         let is_masked =
             |ranges: &&Ranges| masks.is_some_and(|masks| masks.get(&ranges.column).is_some());
@@ -202,6 +233,7 @@ impl Corrector {
                 Some(masks) => upserts.write(&masks.mark(&rows)?),
                 None => upserts.write(&rows),
             },
+            Correction::Delete(_) if self.only_adds => Ok(()),
             // A read of some keys leaves all the table's other rows unmatched.
             Correction::Delete(_) if self.plan.cursor.is_some() || self.plan.until.is_some() => {
                 Ok(())
@@ -215,6 +247,9 @@ impl Corrector {
             .await
             .map_err(explain_duplicate)?;
         check_deletes(self.max_delete_fraction, &comparison)?;
+        if self.only_adds {
+            check_addition(&comparison, sides.keys > 0, self.plan.deletes_max.is_none())?;
+        }
         // The source may have been emptied since the verification that asked for this. Its next check finds that.
         let removed = removed_rows(layout.has_key, comparison.extra, comparison.missing);
         let may_delete = self.plan.deletes_max.is_none_or(|limit| removed <= limit);

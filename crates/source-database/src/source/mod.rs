@@ -95,7 +95,7 @@ impl Source for DatabaseSpec {
         by: Option<&'a str>,
     ) -> BoxFuture<'a, Result<Vec<v1::PipelineMove>>> {
         Box::pin(async move {
-            Box::pin(recovery::resume(session)).await?;
+            Box::pin(resume(session)).await?;
             let mut moves = recopy::recopy(session, request, by)?;
             // Only the run needs the URL, so its variable may be unset here.
             if request.table.is_none()
@@ -151,18 +151,37 @@ impl Source for DatabaseSpec {
         name: &'a str,
         head: &'a Checkpoint,
         spec: Option<&'a StreamSpec>,
+        force: bool,
     ) -> BoxFuture<'a, Result<Option<Cleanup>>> {
         Box::pin(async move {
-            let release = Release::prepare(host, name, head, spec).await?;
-            Ok(release.map(|release| -> Cleanup { Box::pin(release.finish(name.to_owned())) }))
+            let release = Release::prepare(host, name, head, spec, force).await?;
+            Ok(release.map(|release| -> Cleanup { Box::pin(release.finish()) }))
         })
     }
+}
+
+/// Reconciles a mirror with its lake. In a copy of the lake, it forgets the original's slot, and starts a new copy.
+async fn resume(session: &mut Session) -> Result<()> {
+    Box::pin(recovery::resume(session)).await?;
+    let slot = &session.checkpoint.database().postgres.log.slot;
+    if slot.name.is_empty()
+        || session.host.owner_file().claim().await?.require_own()? == slot.lake_copy
+    {
+        return Ok(());
+    }
+    let request = v1::SeekPipelineRequest {
+        to: RECOPY.to_owned(),
+        ..v1::SeekPipelineRequest::default()
+    };
+    recopy::recopy(session, &request, None)?;
+    session.checkpoint.database_mut().postgres.log.slot = tidegate_postgres::Slot::default();
+    session.save().await
 }
 
 /// Mirrors the database until the run is stopped or, in a single run, has caught up.
 async fn run(session: &mut MirrorSession, source: &DatabaseSpec) -> Result<()> {
     let address = source.address()?;
-    Box::pin(recovery::resume(session)).await?;
+    Box::pin(resume(session)).await?;
     let outcome = Box::pin(run_at(session, address.clone())).await;
     address.wait_for_sessions().await;
     outcome

@@ -69,6 +69,16 @@ pub(super) fn recopy(
     if is_all {
         // A new stream may have other positions.
         checkpoint.completed = None;
+        for (table, progress) in checkpoint.tables.clone().iter() {
+            let mut targets = progress
+                .sources
+                .iter()
+                .flat_map(|source| session.spec.targets(source));
+            if targets.any(|target| target.name == *table && target.guards_rows()) {
+                checkpoint.database_mut().postgres.guard_all(table);
+                checkpoint.database_mut().mysql.guard_all(table);
+            }
+        }
         checkpoint.database_mut().reset(None);
     } else if moves.is_empty() {
         let source = source.map(|own| format!("with source {own}"));

@@ -7,7 +7,7 @@ use tidegate_stream::checkpoint::Checkpoint;
 use tidegate_stream::host::Host;
 use tidegate_stream::run::Failure;
 use tidegate_stream::source::Inventory;
-use tidegate_stream::spec::{StreamSpec, is_merged};
+use tidegate_stream::spec::StreamSpec;
 
 use super::origin;
 use crate::mirrors::RunOrigin;
@@ -37,7 +37,7 @@ pub(super) async fn with_refusals(
     let origin = RunOrigin::new(origin::read(address).await?, address);
     for (member, table, source, stored) in taken {
         let existing = host.sink.resolved(table).await?.spec;
-        let name = if is_merged(&existing) { member } else { table };
+        let name = if existing.is_merged() { member } else { table };
         let checked = origin
             .check(spec, checkpoint, Some(stored), name, source)
             .and_then(|()| check_writer(host, spec.name(), &existing));

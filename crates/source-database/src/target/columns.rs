@@ -13,7 +13,7 @@ use tidegate_change::{Code, Error, Result, TableSpec, Warning, WarningCode, type
 use tidegate_decode::is_added_by_batch;
 use tidegate_engine::Sink;
 use tidegate_stream::session::Session;
-use tidegate_stream::spec::{invalid, is_merged};
+use tidegate_stream::spec::invalid;
 
 use super::{
     NewColumns, check_writer, columns_of, fixed_change, is_excluded, is_plain, is_widened, renamed,
@@ -332,7 +332,7 @@ fn without_columns(
 ) -> Result<TableSpec> {
     let mut spec = stored.spec.clone();
     // No copy moves the values of a renamed column there.
-    let is_merged_log = spec.mode == TableMode::Append && is_merged(&spec);
+    let is_merged_log = spec.mode == TableMode::Append && spec.is_merged();
     for name in names.iter().filter(|name| stored.column(name).is_some()) {
         if is_plain(&spec) && !is_merged_log && !keeps_values {
             spec.drop_column(name);

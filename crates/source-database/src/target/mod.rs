@@ -22,7 +22,7 @@ use tidegate_engine::Sink;
 use tidegate_privacy::identity::Followed;
 use tidegate_stream::host::Host;
 use tidegate_stream::session::Session;
-use tidegate_stream::spec::{Target, invalid, is_merged, is_plain};
+use tidegate_stream::spec::{Target, invalid, is_plain};
 
 pub(crate) use self::columns::{
     alter, drop_columns, grow, may_evolve, remove_displaced, unused_columns,
@@ -109,6 +109,10 @@ fn change_of(session: &Session, stored: &ResolvedSpec, layout: &Layout) -> Resul
         }
         return check_evolution(stored).map(|()| Change::Definition(change));
     }
+    change_of_columns(stored, layout)
+}
+
+fn change_of_columns(stored: &ResolvedSpec, layout: &Layout) -> Result<Change> {
     for column in columns_of(layout, &stored.spec)? {
         let known = stored
             .column(&column.name)
@@ -136,6 +140,40 @@ fn change_with_hiding(
         }
         change => Ok(change),
     }
+}
+
+/// Widens an append table for a copy that only adds the rows which it lacks.
+///
+/// # Errors
+/// `TABLE_DIFFERS` if its columns change in a way that needs new rows.
+pub(crate) async fn prepare_addition(
+    session: &mut Session,
+    table: &str,
+    layout: &Layout,
+    followed: &Followed,
+) -> Result<Prepared> {
+    session.ensure_table(table, &layout.keys()).await?;
+    let sink = session.host.sink.clone();
+    let stored = sink.resolved(table).await?;
+    check_writer(&session.host, session.spec.name(), &stored.spec)?;
+    if fixed_change(&stored, layout)?.is_some()
+        || !matches!(change_of_columns(&stored, layout)?, Change::Rows)
+        || !followed.displaced_in(&stored).is_empty()
+    {
+        return Err(Error::new(
+            Code::TableDiffers,
+            "the source has a new column, or one of another type",
+        ));
+    }
+
+    let (columns, excluded) = (
+        columns_of(layout, &stored.spec)?,
+        hiding::exclusions(session, table)?,
+    );
+    for warning in reconcile(&sink, table, columns, NewColumns::Now, &excluded).await? {
+        session.warn(Some(table), warning).await?;
+    }
+    Ok(prepared(&stored.spec, true))
 }
 
 fn replaced_warning(change: &str) -> Warning {
@@ -434,7 +472,7 @@ pub(crate) fn check_writer(host: &Host, mirror: &str, spec: &TableSpec) -> Resul
 /// What the source changed that no alter can follow.
 fn fixed_change(stored: &ResolvedSpec, layout: &Layout) -> Result<Option<String>> {
     let (spec, keys) = (&stored.spec, layout.keys());
-    if is_merged(spec) != keys.iter().any(|key| key == SOURCE_TABLE) {
+    if spec.is_merged() != keys.iter().any(|key| key == SOURCE_TABLE) {
         return Ok(Some(format!("the key gains or loses {SOURCE_TABLE}")));
     }
     if spec.mode != TableMode::Append && !keys.iter().map(|key| renamed(spec, key)).eq(&spec.keys) {

@@ -12,7 +12,7 @@ use tidegate_rpc::time::timestamp_ms;
 use tidegate_rpc::v1;
 use tidegate_stream::checkpoint::{Checkpoint, StateKind};
 use tidegate_stream::run::Failure;
-use tidegate_stream::spec::{StreamSpec, is_merged};
+use tidegate_stream::spec::StreamSpec;
 
 use super::comparer::{Compared, Comparer, Extent, Mirrored};
 use super::database::Database;
@@ -367,7 +367,7 @@ async fn verify_source(
             .mirrored
             .describe(&source.table)
             .await
-            .is_ok_and(|(_, stored)| is_merged(&stored.spec));
+            .is_ok_and(|(_, stored)| stored.spec.is_merged());
     Verified {
         table: source.table.clone(),
         source: names_source.then(|| source.source.clone()),

@@ -24,7 +24,7 @@ use tidegate_query::compare::{Comparison, Correction, Difference, Join};
 use tidegate_query::{QueryMemory, Rows};
 use tidegate_rpc::flight::{ChangesTicket, ReadTicket, Ticket};
 use tidegate_stream::host::sleep;
-use tidegate_stream::spec::{StreamSpec, Target, is_merged};
+use tidegate_stream::spec::{StreamSpec, Target};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::database::{Database, SNAPSHOT_ROWS_MAX};
@@ -267,6 +267,16 @@ impl Comparer<'_> {
             let policy = GeneratedPolicy::new(self.spec, &target, Some(resolved.clone()))?;
             relation.choose_generated(|table| policy.apply(table));
         }
+        if resolved.spec.hides_columns() && (target.transform.is_none() || target.filter.is_some())
+        {
+            // The mirror may withhold a new column.
+            let is_withheld = |field: &str| {
+                resolved
+                    .find_column(renamed(&resolved.spec, field))
+                    .is_none()
+            };
+            relation.choose_generated(|table| table.withhold(is_withheld));
+        }
         let filtering = Box::pin(Filtering::choose(self.spec, &target, &mut relation)).await?;
         let mut subject = Subject {
             erased: Arc::new(erased_keys(self.mirrored, table).await?),
@@ -370,7 +380,10 @@ impl Comparer<'_> {
     async fn surplus(&mut self, subject: &Subject) -> Result<u64> {
         let table = &subject.target.name;
         let (version, resolved) = self.mirrored.describe(table).await?;
-        let member = is_merged(&resolved.spec).then_some(subject.relation.layout.source.as_str());
+        let member = resolved
+            .spec
+            .is_merged()
+            .then_some(subject.relation.layout.source.as_str());
         let ticket = Ticket::Read(ReadTicket {
             table: table.clone(),
             version: Some(version),
@@ -454,7 +467,10 @@ impl Comparer<'_> {
     async fn export(&mut self, subject: &Subject, resolved: &ResolvedSpec) -> Result<Export> {
         let relation = &subject.relation;
         let range = subject.range.as_ref();
-        let source = is_merged(&resolved.spec).then_some(relation.layout.source.as_str());
+        let source = resolved
+            .spec
+            .is_merged()
+            .then_some(relation.layout.source.as_str());
         let filtered = Layout {
             filter: None,
             ..relation.layout.clone()

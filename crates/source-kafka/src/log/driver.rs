@@ -39,12 +39,21 @@ pub(super) struct Driver<'a> {
     pub(super) waiting: Vec<(String, String)>,
     /// Consecutive readers that failed on a partition, and when to open the next one.
     pub(super) reopening: (u32, Option<Duration>),
-    acknowledged: Offsets,
+    /// The offsets that the consumer group was last told. None in a copy of a lake, which leaves the group alone.
+    acknowledged: Option<Offsets>,
 }
 
 /// Follows a log until the run is stopped or, in a single run, has caught up.
 pub(crate) async fn run(session: &mut Session, log: &dyn Log) -> Result<()> {
     let mut driver = Driver::start(session, log).await?;
+    let owner = Box::pin(driver.session.host.owner_file().claim()).await?;
+    match owner.require_own() {
+        Ok(copy) => driver.acknowledged = copy.is_none().then(Offsets::new),
+        Err(error) => {
+            let notice = format!("{error}; {}", error.hint().unwrap_or_default());
+            driver.session.notify(Event::Notice(&notice));
+        }
+    }
     driver.inherit_failures();
     while !Box::pin(driver.follow()).await? {
         driver.refresh().await?;
@@ -76,7 +85,7 @@ impl<'a> Driver<'a> {
             has_read: false,
             waiting: Vec::new(),
             reopening: (0, None),
-            acknowledged: Offsets::new(),
+            acknowledged: None,
         };
         driver.probe().await?;
         let rewound = driver.session.refresh().await?;
@@ -239,16 +248,17 @@ impl<'a> Driver<'a> {
         lag::measure(&mut self.session.checkpoint, &self.extent, &self.read_ms);
         self.save().await?;
         let offsets = lag::committed(&self.session.checkpoint, &self.extent);
-        if offsets != self.acknowledged {
-            self.acknowledged = offsets;
+        if let Some(acknowledged) = self.acknowledged.as_mut().filter(|own| **own != offsets) {
+            *acknowledged = offsets;
             self.acknowledge(false).await;
         }
         Ok(())
     }
 
     async fn acknowledge(&self, is_last: bool) {
-        let offsets = self.acknowledged.clone();
-        if let Err(error) = self.log.acknowledge(offsets, is_last).await {
+        if let Some(offsets) = self.acknowledged.clone()
+            && let Err(error) = self.log.acknowledge(offsets, is_last).await
+        {
             self.session.notify(Event::Notice(&error.to_string()));
         }
     }

@@ -528,7 +528,7 @@ pub(crate) async fn drop_all(context: &Context, table: &str) -> Result<()> {
     let host = pipeline_host(context).await?;
     for name in tidegate_pipeline::names(&host).await? {
         if name.starts_with(&prefix(table)) {
-            tidegate_pipeline::remove(&host, &name).await?;
+            tidegate_pipeline::remove(&host, &name, false).await?;
         }
     }
     Ok(())

@@ -17,7 +17,7 @@ use tidegate_cluster::format::Feature;
 pub use tidegate_engine::lineage::FLOW_PREFIX;
 use tidegate_engine::memory::{ReadBuffer, StagingTurn};
 use tidegate_engine::statements::ViewCounts;
-use tidegate_engine::{HostNode, Reader, Sink, TableEngine};
+use tidegate_engine::{HostNode, OwnerFile, Reader, Sink, TableEngine};
 use tidegate_query::Rows;
 
 pub use foreground::Foreground;
@@ -178,6 +178,11 @@ impl Host {
     /// Whether every node knows ledgers of files and [`ROW_NUMBER`], which protocol 13 added.
     pub fn keeps_order(&self) -> bool {
         Feature::RERUNS.is_in(self.sink.tables().member().protocol())
+    }
+
+    /// The record that tells the lake from a copy of it.
+    pub fn owner_file(&self) -> OwnerFile<'_> {
+        OwnerFile::new(self.sink.tables().lake(), &self.sink.local_state())
     }
 
     pub fn now_ms(&self) -> i64 {

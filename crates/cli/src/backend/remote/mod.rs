@@ -12,8 +12,8 @@ use tidegate_client::v1;
 use tidegate_client::{Client, Snapshot, json_from, version_from};
 use tidegate_query::{Rows, StreamedChanges};
 use tidegate_server::{
-    HistoryLine, Optimized, RecoveredTable, Restored, TableCheck, TableDescription, TableListing,
-    VacuumReport,
+    HistoryLine, Optimized, OwnerChoice, RecoveredTable, Restored, TableCheck, TableDescription,
+    TableListing, VacuumReport,
 };
 use v1::TableSource;
 
@@ -202,8 +202,12 @@ impl Backend for Remote<'_> {
         })
     }
 
-    async fn recover_lake(&self) -> Result<Vec<RecoveredTable>> {
-        let tables = self.client.recover_lake().await?.into_iter();
+    async fn recover_lake(&self, choice: Option<OwnerChoice>) -> Result<Vec<RecoveredTable>> {
+        let request = v1::RecoverLakeRequest {
+            take_over: choice == Some(OwnerChoice::TakeOver),
+            as_copy: choice == Some(OwnerChoice::AsCopy),
+        };
+        let tables = self.client.recover_lake(request).await?.into_iter();
         tables
             .map(|entry| {
                 Ok(RecoveredTable {

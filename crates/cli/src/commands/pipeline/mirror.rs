@@ -23,8 +23,7 @@ pub(crate) struct Mirror {
     #[arg(long, value_name = "NAME")]
     publication: Option<String>,
     /// Tables to mirror, as schema.table patterns. A name without a schema is in public, or in the
-    /// URL's MySQL database. Without it, --print and a mirror that is stored in a cluster keep the last run's selection
-    /// [default: *].
+    /// URL's MySQL database. Later runs keep the selection [default: *].
     #[arg(long, value_name = "PATTERN", value_delimiter = ',')]
     tables: Option<Vec<String>>,
     /// Tables to leave out, as patterns like those of --tables. Later runs keep them; --exclude '' removes them.
@@ -160,22 +159,19 @@ async fn with_earlier_settings(
         Err(error) => return Err(error),
     };
     let (mut file, mut kept) = file.keeping(&earlier)?;
-    // These two turn the mirror into a pipeline file, whereas a rerun gives an omitted flag its default.
+    // These two turn the mirror into a pipeline file, whereas a rerun without --catalog leaves the catalogs.
     let is_export = arguments.print || (context.cluster().is_some() && !arguments.mode.once);
     if is_export && arguments.catalog.is_empty() {
         file = file.with_catalogs_of(&earlier)?;
     }
     if file.changes_selection_of(&earlier)? {
-        if is_export && arguments.tables.is_none() {
+        if arguments.tables.is_none() {
             file = file.with_selection_of(&earlier)?;
             kept.push("its selection of tables".to_owned());
         } else if !arguments.print
             && Box::pin(deselects_all(context, arguments, &requested, &file)).await?
         {
-            let patterns = arguments
-                .tables
-                .as_ref()
-                .map_or_else(|| "*".to_owned(), |patterns| patterns.join(","));
+            let patterns = arguments.tables.as_deref().unwrap_or_default().join(",");
             let message = format!(
                 "--tables {patterns} matches no table of the database, so pipeline {name} keeps the selection of its last run"
             );

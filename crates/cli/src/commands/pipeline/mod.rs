@@ -109,7 +109,13 @@ pub(crate) enum Noun {
     /// Remove a pipeline and its replication slot, keeping its tables.
     ///
     /// The tables keep their rows and positions.
-    Drop(Name),
+    Drop {
+        #[command(flatten)]
+        name: Name,
+        /// Drop a mirror although its database is unreachable. It stays listed with a warning until its slot is removed.
+        #[arg(long)]
+        force: bool,
+    },
 }
 
 #[derive(Debug, Args)]
@@ -184,7 +190,7 @@ pub(crate) async fn run(context: &Context, noun: Noun) -> Result<()> {
         Noun::Versions(versions) => return Box::pin(versions::run(context, versions)).await,
         Noun::TestAlert(alert) => return Box::pin(test_alert::run(context, alert)).await,
         Noun::List => return output::list(context, list(context).await?).await,
-        Noun::Drop(Name { name }) => return remove(context, &name).await,
+        Noun::Drop { name, force } => return remove(context, &name.name, force).await,
         Noun::Create { file, replace } => {
             context
                 .require_node("pipeline create")?
@@ -283,10 +289,10 @@ async fn remove_warnings(
     }
 }
 
-async fn remove(context: &Context, name: &str) -> Result<()> {
+async fn remove(context: &Context, name: &str, force: bool) -> Result<()> {
     match context.node()? {
-        Some(client) => client.drop_pipeline(name).await?,
-        None => tidegate_pipeline::remove(&local_host(context).await?, name).await?,
+        Some(client) => client.drop_pipeline(name, force).await?,
+        None => tidegate_pipeline::remove(&local_host(context).await?, name, force).await?,
     }
     render::object(context, &json!({"name": name, "state": "dropped"}))
 }

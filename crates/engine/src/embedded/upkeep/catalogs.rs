@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use tidegate_change::clock::Clock;
 use tidegate_change::{Code, Error, Result};
 use tidegate_cluster::Stores;
+use tidegate_cluster::metadata::replicated::Member;
 use tidegate_delta::{TableRoot, TableSnapshot};
 use tidegate_iceberg::{
     Catalog, CatalogKind, CatalogStatus, Entry, LOG_TARGET, Listing, deregister, register,
@@ -15,6 +16,7 @@ use tidegate_iceberg::{
 use super::spec_of;
 use crate::lake::Lake;
 use crate::stores::RemoteStores;
+use crate::{OpenOptions, OwnerFile};
 
 /// A call that fails after this long has timed out. The catalog is then not called for as long.
 const TIMED_OUT_NS: u64 = 10_000_000_000;
@@ -22,6 +24,8 @@ const TIMED_OUT_NS: u64 = 10_000_000_000;
 /// The clients of a process.
 #[derive(Debug)]
 pub(super) struct Catalogs {
+    lake: Lake,
+    member: Arc<Member>,
     stores: RemoteStores,
     clock: Arc<dyn Clock>,
     open: Mutex<BTreeMap<CatalogKind, Arc<dyn Catalog>>>,
@@ -30,24 +34,27 @@ pub(super) struct Catalogs {
 }
 
 impl Catalogs {
-    pub(super) fn new(stores: RemoteStores, clock: Arc<dyn Clock>) -> Self {
+    pub(super) fn new(lake: Lake, member: Arc<Member>, options: &OpenOptions) -> Self {
         Self {
-            stores,
-            clock,
+            lake,
+            member,
+            stores: options.stores.clone(),
+            clock: Arc::clone(&options.clock),
             open: Mutex::default(),
             timeouts_ns: Mutex::default(),
         }
     }
 
-    fn catalog(&self, kind: CatalogKind) -> Result<Arc<dyn Catalog>> {
-        let open = self.open.lock();
-        let mut open = open.unwrap_or_else(PoisonError::into_inner);
-        match open.get(&kind) {
-            Some(catalog) => Ok(Arc::clone(catalog)),
-            None => Ok(Arc::clone(
-                open.entry(kind).or_insert(self.stores.catalog(kind)?),
-            )),
+    /// A client exists only once the lake is known to be this deployment's.
+    async fn catalog(&self, kind: CatalogKind) -> Result<Arc<dyn Catalog>> {
+        let open = || self.open.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(catalog) = open().get(&kind) {
+            return Ok(Arc::clone(catalog));
         }
+        let catalog = self.stores.catalog(kind)?;
+        let owner = OwnerFile::new(&self.lake, &self.member.state());
+        Box::pin(owner.claim()).await?.require_own()?;
+        Ok(Arc::clone(open().entry(kind).or_insert(catalog)))
     }
 
     /// Brings the entries up to date, each whatever becomes of the others. Returns one error with the text of all.
@@ -81,7 +88,7 @@ impl Catalogs {
                 format!("catalog entry {entry}: no response from the catalog to an earlier call");
             return Err(Error::new(Code::Unavailable, message));
         }
-        let outcome = register(&*self.catalog(entry.kind)?, entry, table, checks).await;
+        let outcome = register(&*self.catalog(entry.kind).await?, entry, table, checks).await;
         let ended_ns = self.clock.monotonic_ns();
         if ended_ns >= started_ns + TIMED_OUT_NS
             && outcome
@@ -100,7 +107,7 @@ impl Catalogs {
                 Ok(None) => {}
                 Ok(Some(entry)) => {
                     if let Err(error) =
-                        Box::pin(deregister(self.catalog(kind), &entry, root, url)).await
+                        Box::pin(deregister(self.catalog(kind).await, &entry, root, url)).await
                     {
                         tracing::warn!(target: LOG_TARGET, table, %error, "a catalog entry may remain; {}", entry.removal_advice());
                     }
@@ -127,7 +134,7 @@ impl Catalogs {
             .flatten()
             .filter(|entry| !wanted.contains(entry))
         {
-            let deleted = deregister(self.catalog(entry.kind), &entry, root, location);
+            let deleted = deregister(self.catalog(entry.kind).await, &entry, root, location);
             errors.extend(Box::pin(deleted).await.err());
         }
         joined(errors)

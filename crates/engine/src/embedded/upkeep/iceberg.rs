@@ -89,9 +89,11 @@ struct EntryUpdate {
 
 impl Publications {
     pub(crate) fn new(entry_files: EntryFiles, options: &OpenOptions) -> Self {
+        let (lake, member) = (&entry_files.lake, &entry_files.member);
         Self {
-            lake: entry_files.lake.clone(),
-            member: Arc::clone(&entry_files.member),
+            catalogs: Catalogs::new(lake.clone(), Arc::clone(member), options),
+            lake: lake.clone(),
+            member: Arc::clone(member),
             cluster: Arc::clone(&entry_files.cluster),
             entry_files,
             clock: Arc::clone(&options.clock),
@@ -100,7 +102,6 @@ impl Publications {
             running: Semaphore::new(CONCURRENT_PUBLICATIONS),
             registering: Semaphore::new(CONCURRENT_PUBLICATIONS),
             deferrals: Arc::default(),
-            catalogs: Catalogs::new(options.stores.clone(), Arc::clone(&options.clock)),
         }
     }
 
@@ -117,6 +118,20 @@ impl Publications {
     #[must_use]
     pub fn defer_catalogs(&self) -> impl Send + Sync + use<> {
         Arc::clone(&self.deferrals)
+    }
+
+    /// Ends the catalog entries that a table of a moved or copied lake has inherited. Those of a lake that was taken over
+    /// from `former_url` are deleted, so that they can be created for the new place. A copy only forgets them.
+    pub(crate) async fn disinherit(&self, location: &str, former_url: Option<&str>) -> Result<()> {
+        let root = self.lake.open(location)?;
+        match former_url {
+            Some(url) => {
+                self.catalogs
+                    .leave_catalogs((&root, &format!("{url}/{location}")), &[])
+                    .await
+            }
+            None => tidegate_iceberg::forget_registrations(&root).await,
+        }
     }
 
     /// Brings the Iceberg table up to date, and leaves the update of the entries pending.

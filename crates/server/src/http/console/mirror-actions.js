@@ -50,7 +50,13 @@ async function clean(pipeline, note) {
 async function drop(pipeline) {
   const effect = "Its tables keep their rows, but get no more changes. In PostgreSQL, its replication slot is removed.";
   if (!confirm(`Drop the mirror ${pipeline}? ${effect}`)) return;
-  await post("pipeline/drop", {}, { pipeline });
+  try {
+    await post("pipeline/drop", {}, { pipeline });
+  } catch (error) {
+    const offer = "Drop it anyway? It stays listed with a warning until its slot is removed.";
+    if (!confirm(`${error.message}\n\n${offer}`)) throw error;
+    await post("pipeline/drop", { force: true }, { pipeline });
+  }
   location.hash = href("pipelines");
 }
 

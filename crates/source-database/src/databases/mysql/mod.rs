@@ -75,7 +75,7 @@ async fn begin(
         session.notify(Event::Notice(&advice));
     }
     let bookmark = History::read(connection, None).await?.bookmark();
-    session.checkpoint.database_mut().mysql = Capture::default();
+    session.checkpoint.database_mut().mysql.restart();
     let capture = &mut session.checkpoint.database_mut().mysql;
     (capture.position, capture.log.bookmarks) = (Some(bookmark.position()), vec![bookmark]);
     session.save().await

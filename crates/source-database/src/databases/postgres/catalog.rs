@@ -199,6 +199,15 @@ impl Catalog for Postgres {
         has_lost.then_some(SourceLoss::Partitions)
     }
 
+    fn gap_loss(known: &Tracked, source: &Table) -> Option<SourceLoss> {
+        let (new, count) = source.shape.new_files(&known.shape);
+        (new > 0).then_some(if new == count {
+            SourceLoss::Truncate
+        } else {
+            SourceLoss::Partitions
+        })
+    }
+
     fn tracked_bytes(source: &Table) -> usize {
         json_bytes(&source.shape)
     }

@@ -119,8 +119,14 @@ async fn create_slot(
     address: &Address,
     connection: &mut Connection,
 ) -> Result<()> {
+    let lake_copy = session.host.owner_file().claim().await?.require_own()?;
     let left_behind = remove_earlier_slot(session, address, connection).await?;
+    if session.checkpoint.database().postgres.log.is_dropped {
+        let warnings = &mut session.checkpoint.warnings;
+        warnings.withdraw_if(|warning| warning.is(WarningCode::SlotLeftBehind));
+    }
     let slot = &mut session.checkpoint.database_mut().postgres.log.slot;
+    slot.lake_copy = lake_copy;
     let (preflight, tables, _) = check((address, connection), &session.spec, slot, true).await?;
     if tables.is_empty() {
         return Err(match slot.shared_publication() {
@@ -158,7 +164,7 @@ async fn create_slot(
     session.notify(Event::Progress(&message));
     let position = session.options.stop.guard(slot.create(connection)).await?;
     let capture = &mut session.checkpoint.database_mut().postgres;
-    *capture = Capture::default();
+    capture.restart();
     (capture.log.slot, capture.position) = (slot, Some(position));
     session.save().await
 }

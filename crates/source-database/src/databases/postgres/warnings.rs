@@ -33,7 +33,16 @@ pub(super) async fn watch_triggers(
 ) -> Result<()> {
     let code = WarningCode::MissingEventTrigger;
     let scope = WarningScope::PostgresLog;
-    let Some(TriggerProblem { message, sql }) = problem else {
+    match problem
+        .as_ref()
+        .and_then(|problem| problem.rejection.clone())
+    {
+        Some(message) => {
+            warn_once(session, scope, WarningCode::WritesRejected, None, message).await?;
+        }
+        None => end_warning(session, scope, WarningCode::WritesRejected).await?,
+    }
+    let Some(TriggerProblem { message, sql, .. }) = problem else {
         return end_warning(session, scope, code).await;
     };
     if scope.raised(session).contains(code, None) {

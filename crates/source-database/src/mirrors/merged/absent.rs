@@ -6,7 +6,7 @@ use tidegate_capture::mirror::MirrorName;
 use tidegate_capture::{CopyPlan, Lsn, Staged};
 use tidegate_change::spec::{SOURCE_TABLE, TableMode};
 use tidegate_change::{Code, Error, Result, TableSpec};
-use tidegate_stream::spec::{is_merged, is_plain};
+use tidegate_stream::spec::is_plain;
 
 use super::keys::{is_stored_key, source_keys};
 use super::stored_events::{Origin, StoredEvents, first_batch, of_sources, read};
@@ -32,7 +32,7 @@ impl MirrorSession {
         spec: &TableSpec,
         members: &Members,
     ) -> Result<bool> {
-        if !is_merged(spec)
+        if !spec.is_merged()
             || members.layouts.is_empty()
             || !self.has_absent_member(&spec.name, members)
         {
@@ -74,7 +74,7 @@ impl MirrorSession {
         directory: &Path,
     ) -> Result<Option<Staged>> {
         let stored = self.host.sink.resolved(table).await?;
-        if !is_merged(&stored.spec) {
+        if !stored.spec.is_merged() {
             return Ok(None);
         }
         self.check_absent_keys(&stored.spec).await?;

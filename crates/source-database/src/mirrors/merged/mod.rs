@@ -316,7 +316,7 @@ impl MirrorSession {
         let spec = stored.resolved.spec.clone();
         self.check_admits(&spec, source)?;
         self.check_erased_row_ids(&spec, source).await?;
-        let has_rows = match tidegate_stream::spec::is_merged(&spec) {
+        let has_rows = match spec.is_merged() {
             true => has_rows(&stored.clone().of_source(Some(source))).await?,
             false => true,
         };
