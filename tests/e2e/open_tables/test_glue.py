@@ -76,3 +76,25 @@ def test_throttling_is_retried(cli, aws):
     aws.intercept = lambda request, forward: throttled.pop() if throttled else forward()
     cli.create(SPEC)
     assert (throttled, len(entries(aws))) == ([], 1)
+
+
+@pytest.mark.parametrize("choice", ["--as-copy", "--take-over"])
+def test_a_copy_of_the_lake_changes_an_entry_only_if_it_takes_over(cli, aws, choice):
+    cli.env["TIDEGATE_LAKE"] = "s3://lake/tables"
+    cli.create(SPEC)
+    load(cli, NAME)
+    before = entries(aws)
+    for own in list(aws.bucket.objects.all()):
+        aws.bucket.put_object(Key=f"copy/{own.key}", Body=own.get()["Body"].read())
+    cli.env |= {"TIDEGATE_LAKE": "s3://lake/copy/tables", "TIDEGATE_LOCAL": str(cli.cwd / "copy")}
+    cli.run("recover")
+    cli.apply(NAME, events(range(40), 4))
+    assert entries(aws) == before
+
+    cli.run("recover", choice)
+    cli.apply(NAME, events(range(40), 5))
+    if choice == "--take-over":
+        assert_same(delta_rows(cli, NAME), glue_rows(aws))
+    else:
+        cli.run("table", "drop", NAME, "--yes")
+        assert entries(aws) == before

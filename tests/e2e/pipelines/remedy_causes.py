@@ -120,6 +120,33 @@ class DroppedPartitionOfAnArchive(DroppedPartition):
         self.site.send(self.snapshot())
 
 
+class SwappedTable(DroppedPartition):
+    name, sites = "ROWS_REMAIN", ("applied", "landed")
+
+    def provoke(self):
+        swap = self.ddl("") | {"ddl": "RENAME TABLE t TO t_old, t_copy TO t"}
+        del self.source[min(self.source)]
+        self.site.send([swap, self.insert()])
+
+
+class OldDump(Cause):
+    name, sites = "STALE_SNAPSHOT_POSITION", ("applied", "node")
+
+    def start(self):
+        super().start()
+        self.site.load([{"id": 0, "v": "first", "seq": 1}])
+        self.site.cli.apply("t", [{"id": 0, "v": "resynced"}], "--snapshot-position", 1000)
+
+    def provoke(self):
+        self.source = {self.next(): "dumped"}
+        self.site.options = ["--snapshot-position", self.position]
+        self.site.send([{"id": key, "v": value} for key, value in self.source.items()])
+
+    def follow(self, stop):
+        assert "use a greater position" in stop["hint"]
+        self.site.options = ["--snapshot-position", 1000 + self.position]
+
+
 class ReusedName(MysqlCause):
     name, sites = "COLUMN_REUSED", ("applied", "node")
 
@@ -222,6 +249,25 @@ class SecondDebeziumSnapshot(MysqlCause):
 
     # The snapshot after an accepted one is certainly a second, and only its setting lets that continue.
     recur = None
+
+
+class SnapshotOfOneTenant(MysqlCause):
+    name, sites, is_cured = "SECOND_SNAPSHOT", ("landed", "kafka"), True
+    spec, recur = DEBEZIUM | {"merge": True}, None
+
+    def start(self):
+        super().start()
+        self.site.load([self.insert(db="west")])
+        self.west = self.source.popitem()
+
+    def expected(self):
+        return sorted([*self.source.items(), self.west], key=repr)
+
+    provoke = SecondDebeziumSnapshot.provoke
+
+    def follow(self, stop):
+        assert "set `source.on_resnapshot: sync` to delete the rows of shop.t that it lacks" in stop["hint"]
+        self.site.configure(source={"on_resnapshot": "sync"})
 
 
 class Failover(MysqlCause):

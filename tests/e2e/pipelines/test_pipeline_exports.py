@@ -279,3 +279,12 @@ def test_an_export_with_an_unaddressable_part_deletes_no_rows(cli, s3, directory
     s3.put_object(Key=f"in/{directory}/b.csv", Body="id,v\n3,1\n")
     assert "cannot be read" in cli.fails("pipeline", "run", "-f", file, "--once")
     assert len(cli.rows("t")) == 3
+
+
+def test_the_directory_of_the_version_is_no_column(cli):
+    entry = {"name": "t", "keys": ["id"], "mode": "snapshot", "stored_as_scd_type": 2}
+    file = pipeline(cli, {"path": "in", "settle": "0s"}, [entry])
+    for day in 1, 2, 3:
+        cli.write(f"in/region=eu/dt=2026-03-0{day}/a.csv", "id,v\n1,a\n")
+        once(cli, file)
+    assert cli.rows("t") == [{"id": 1, "v": "a", "region": "eu", "__START_AT": 20260301, "__END_AT": None}]

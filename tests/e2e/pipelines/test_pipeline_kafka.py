@@ -3,6 +3,7 @@
 import io
 import json
 import re
+import shutil
 import signal
 import threading
 from http.server import BaseHTTPRequestHandler, HTTPServer
@@ -250,3 +251,16 @@ def test_a_transform_filters_and_computes_columns(cli, kafka):
     cli.run("table", "acknowledge", "a", "--code", "TOMBSTONE_SKIPPED")
     assert once(cli, file)["a"]["offsets"] == {"shop.a/0": 4}
     assert cli.rows("a") == [{"id": 1, "v": 10}, {"id": 2, "v": 20}]
+
+
+def test_a_copy_of_the_lake_leaves_the_consumer_group_alone(cli, kafka, db):
+    file = pipeline(cli, kafka.source())
+    kafka.send("shop.a", [db.change("a", 1, 1)], 0)
+    once(cli, file)
+    shutil.copytree(cli.cwd / "data/lake", cli.cwd / "staging/lake")
+    cli.env["TIDEGATE_LOCAL"] = str(cli.cwd / "staging")
+    for key, options in enumerate([[], ["--as-copy"]], 2):
+        cli.run("recover", *options)
+        kafka.send("shop.a", [db.change("a", key, 1)], 0)
+        once(cli, file)
+        assert (cli.rows("a"), group_offset(kafka, "shop.a")) == (db.rows("a"), 1)

@@ -222,3 +222,47 @@ def test_a_history_parks_a_number_that_no_decimal_holds(db, cli):
     cli.run(*RECOPY)
     assert "HISTORY_GAP" not in db.sync()
     assert [value for key, value in rows(db) if key == 1] == ["1", "3", "4", "NaN"]
+
+
+@pytest.mark.core
+def test_an_archive_continues_through_a_wider_type_and_a_new_partition(db):
+    db.sql(PARTITIONED)
+    follow(db, "mode: append")
+    db.sync()
+    db.sql("DROP TABLE t_1")
+    db.sync()
+    db.sql("ALTER TABLE t ALTER v TYPE bigint; CREATE TABLE t_3 (LIKE t INCLUDING ALL); INSERT INTO t_3 VALUES (3, 3)")
+    db.sql("ALTER TABLE t ATTACH PARTITION t_3 FOR VALUES IN (3, 4); INSERT INTO t VALUES (4, 5000000000)")
+    for _ in range(2):
+        db.sync()
+        assert rows(db) == [(1, 1), (2, 2), (3, 3), (4, 5000000000)]
+
+
+def test_a_delete_that_was_rolled_back_does_not_halt_an_append_table(db, cli, eventually):
+    db.sql("CREATE TABLE t (id int, v int); INSERT INTO t VALUES (1, 1), (1, 1), (2, 2)")
+    follow(db, "mode: append")
+    db.sync()
+    cli.run("table", "acknowledge", "shop.t")
+    db.sql("BEGIN; DELETE FROM t; ROLLBACK; INSERT INTO t VALUES (1, 1)")
+    eventually(lambda: "comparing it with the source" in db.sync())
+    db.sql("INSERT INTO t VALUES (3, 3)")
+    db.sync()
+    db.assert_mirrored("t")
+
+
+@pytest.mark.parametrize(
+    ("settings", "loss"), [("mode: append", "DROP TABLE t_1"), ("on_truncate: fail", "TRUNCATE t")]
+)
+def test_a_recopy_after_a_lost_slot_keeps_the_guards(db, cli, settings, loss):
+    db.sql(PARTITIONED)
+    follow(db, settings)
+    db.sync()
+    db.admin(f"{loss}; SELECT pg_drop_replication_slot('{db.slots()[0]}')")
+    assert "tidegate pipeline recopy shop" in db.sync(code=1)
+    cli.run("pipeline", "recopy", "shop")
+    if "fail" in settings:
+        assert_halted(db, "TRUNCATE_REFUSED")
+    else:
+        db.sync()
+    assert rows(db) == [(1, 1), (2, 2)]
+    assert_recopy_continues(db)

@@ -268,3 +268,34 @@ def test_hiding_one_copy_does_not_clear_another_under_a_stored_name(db):
     sync(db, code=2)
     db.cli.run("table", "hide", "shop.people", "--exclude", "code")
     assert "--allow-column note" in sync(db, code=2)
+
+
+def test_a_second_run_keeps_the_selection_of_the_first(db, cli):
+    db.sql("CREATE TABLE orders (id int PRIMARY KEY); CREATE TABLE users (id int PRIMARY KEY, password text)")
+    for options, tables in [(["--tables", "orders"], 1), ([], 1), ([], 1), (["--tables", "*"], 2)]:
+        cli.run("mirror", "env:PG_URL", "--once", *options)
+        assert len(cli.json("table", "list")) == tables
+
+
+@pytest.mark.parametrize("is_allowed", [False, True])
+def test_a_new_column_is_withheld_while_a_default_exclusion_matches_nothing(db, cli, is_allowed):
+    db.sql("CREATE TABLE t (id int PRIMARY KEY, v int); INSERT INTO t VALUES (1, 1)")
+    file = db.pipeline()
+    file.write_text(file.read_text() + "defaults: {except_column_list: [ssn]}\n")
+    db.sync()
+    db.sql("ALTER TABLE t ADD tax_id text; UPDATE t SET v = 2, tax_id = '078-05-1120'")
+    assert "--allow-column tax_id`" in db.sync()
+    db.sql("INSERT INTO t VALUES (2, 2, '219-09-9999')")
+    db.sync()
+    assert cli.rows("shop.t") == [{"id": 1, "v": 2}, {"id": 2, "v": 2}]
+    assert "COLUMN_WITHHELD" in db.warnings("shop.t")
+    cli.run("pipeline", "verify", "shop")
+
+    cli.run(
+        "table", *(["alter", "shop.t", "--allow-column"] if is_allowed else ["hide", "shop.t", "--exclude"]), "tax_id"
+    )
+    db.sync()
+    assert [row.get("tax_id") for row in cli.rows("shop.t")] == (
+        ["078-05-1120", "219-09-9999"] if is_allowed else [None] * 2
+    )
+    assert "COLUMN_WITHHELD" not in db.warnings("shop.t")

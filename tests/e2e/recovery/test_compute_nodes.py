@@ -2,6 +2,7 @@
 
 import json
 import os
+import shutil
 import signal
 from concurrent.futures import ThreadPoolExecutor
 
@@ -198,3 +199,37 @@ def test_a_pipeline_moves_only_to_a_node_with_its_secrets(cluster, cli, eventual
     read = ["read", "people", "--columns", "id", "--order", "-o", "csv"]
     eventually(lambda: meta.run(*read, code=None).stdout == "id\n1\n2\n")
     assert lacking.process.poll() is None
+
+
+def test_a_compute_node_and_its_flow_continue_after_a_restore_of_the_metadata(cluster, cli, eventually):
+    def restart(*directories):
+        """Stops both nodes, copies the first directory over the second, and starts them."""
+        stop(cluster.nodes[0], node)
+        shutil.rmtree(cli.cwd / directories[1], ignore_errors=True)
+        shutil.copytree(*(cli.cwd / name for name in directories))
+        cluster.start(0, "--roles", "meta,coordinator")
+        return cluster.start_compute("compute", port=node.port)
+
+    def load(key):
+        eventually(lambda: not node.run("sql", f"INSERT INTO bronze VALUES ({key})", code=None).returncode)
+        eventually(lambda: len(sql(cluster, "SELECT id FROM silver")) == key)
+
+    def state():
+        return [own["state"] for own in cluster.nodes[0].json("pipeline", "list")]
+
+    node = cluster.start_compute("compute")
+    sql(
+        cluster,
+        "CREATE TABLE bronze (id INT); CREATE STREAMING TABLE silver TRIGGER ON UPDATE AS SELECT * FROM STREAM bronze",
+    )
+    load(1)
+    running = state()
+    node = restart("node0", "backup")
+    for key in 2, 3, 4:
+        load(key)
+    node = restart("backup", "node0")
+    cluster.nodes[0].run("recover")
+    eventually(lambda: state() == running, seconds=40)
+    sql(cluster, f"CREATE TABLE big AS SELECT id FROM range({ROWS})")
+    load(5)
+    assert node.json("sql", "SELECT count(*) AS n FROM big") == [{"n": ROWS}]

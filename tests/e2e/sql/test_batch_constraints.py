@@ -76,3 +76,13 @@ def test_a_table_that_names_the_mode_skips_changed_rows_and_shows_it(cli):
     cli.apply("t", [STORED | {"n": 11}])
     assert cli.rows("t") == [STORED]
     assert "'tidegate.mode' = 'insert_only'" in cli.run("sql", "SHOW CREATE TABLE t", "-o", "csv").stdout
+
+
+def test_a_repeated_record_may_reorder_the_members_of_a_variant(cli):
+    cli.run("sql", "CREATE TABLE t (id INT PRIMARY KEY, v VARIANT)")
+    cli.apply("t", [{"id": 1, "v": {"a": 1, "b": 2}}])
+    cli.apply(
+        "t", [{"id": 1, "v": {"b": 2, "a": 1}}, {"id": 2, "v": {"a": 1, "b": 2}}, {"id": 2, "v": {"b": 2, "a": 1}}]
+    )
+    assert len(cli.rows("t")) == 2
+    assert "DUPLICATE_KEY" in cli.fails("apply", "t", cli.write("other.jsonl", [{"id": 1, "v": {"a": 2, "b": 1}}]))

@@ -157,7 +157,7 @@ def test_random_scoped_statements_equal_duckdb(open_tables, number):
             text = f"CREATE OR REPLACE TABLE changed AS SELECT * FROM b; {change}; SELECT * FROM changed"
         try:
             compare(text)
-        except (duckdb.NotImplementedException, duckdb.BinderException):
+        except duckdb.NotImplementedException, duckdb.BinderException:
             refused += 1
         except tidegate.TidegateError as error:
             assert "Spark ignores that order" in str(error), text

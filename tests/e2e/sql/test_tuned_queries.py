@@ -82,9 +82,7 @@ def test_tuned_plans_keep_their_rows(serve):
     sql(TABLES)
     reference.execute(TABLES + "SET threads = 1")
 
-    queries = [
-        f"WITH small_rows AS {SMALL}, large AS ({large}) {use}" for large, use in itertools.product(LARGE, USES)
-    ]
+    queries = [f"WITH small_rows AS {SMALL}, large AS ({large}) {use}" for large, use in itertools.product(LARGE, USES)]
     for text in queries + [text for text, _, _ in PLANS]:
         found = zip(*(column.to_pylist() for column in sql(text).columns), strict=True)
         assert Counter(found) == Counter(reference.execute(text).fetchall()), text

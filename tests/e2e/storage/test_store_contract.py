@@ -147,3 +147,12 @@ def test_only_an_empty_object_with_an_unaddressable_key_is_skipped(cli, stub, st
     stub.objects |= {"in/2.csv": b"id,seq\n2,1\n", "in//3.csv": b"id,seq\n3,1\n"}
     assert 'object "in//3.csv": cannot be read' in cli.fails("apply", "t", source, code=None)
     assert cli.rows("t") == [{"id": 1, "seq": 1}]
+
+
+def test_a_stalled_upload_is_retried(cli, stub):
+    cli.env["TIDEGATE_LAKE"] = "s3://lake/root"
+    cli.create(SPEC)
+    answers = [error("RequestTimeout", 400)]
+    stub.intercept = lambda request: answers.pop() if answers and request.path.endswith(".parquet") else None
+    cli.apply("t", [{"id": 1, "seq": 1, "part": "a"}])
+    assert (answers, len(cli.rows("t"))) == ([], 1)

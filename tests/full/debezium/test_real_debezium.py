@@ -1,6 +1,7 @@
 """A table equals a real PostgreSQL database, whatever happens to Debezium's connector."""
 
 import contextlib
+import itertools
 import json
 import os
 import random
@@ -257,3 +258,64 @@ def test_files_ordered_by_whole_seconds_give_the_rows_of_the_database(cli, tmp_p
         cli.create(orders | dict(name="at_once"))
         cli.apply("at_once", capture.records())
         assert_equal("at_once")
+
+
+@pytest.mark.timeout(1200)
+def test_three_tenants_on_two_servers_share_a_history(cli, tmp_path, free_port, eventually):
+    entry = dict(match="t_*.orders", name="orders", stored_as_scd_type=2)
+    captures, landed, marks = {}, {}, itertools.count(1000)
+
+    def connect(tenant, slot):
+        captures[tenant].start(servers[tenant], slot, {"table.include.list": f"{tenant}.orders"})
+        captures[tenant].wait_for('"snapshot":"last"')
+
+    def join(tenant):
+        servers[tenant].sql(f"""CREATE SCHEMA {tenant}; CREATE TABLE {tenant}.orders (id int PRIMARY KEY, n int);
+            INSERT INTO {tenant}.orders SELECT i, 0 FROM generate_series(1, 6) i""")
+        (tmp_path / tenant).mkdir()
+        captures[tenant], landed[tenant] = Capture(tmp_path / tenant, eventually), 0
+        stack.callback(captures[tenant].kill)
+        connect(tenant, tenant)
+
+    def run(code=0):
+        """Changes a row of every tenant, lands the new records, and runs the pipeline."""
+        for tenant, capture in captures.items():
+            mark = next(marks)
+            servers[tenant].sql(f"UPDATE {tenant}.orders SET n = {mark} WHERE id = 1")
+            capture.wait_for(f'"n":{mark}')
+            records = capture.records()
+            cli.write(f"in/{mark}.jsonl", records[landed[tenant] :])
+            landed[tenant] = len(records)
+        file = dict(name="p", source=dict(format="debezium", path="in", settle="0s"), tables=[entry])
+        return cli.run("pipeline", "run", "-f", cli.write("p.yaml", json.dumps(file)), "--once", code=code).stderr
+
+    def check():
+        run()
+        for tenant in captures:
+            rows = json.loads(servers[tenant].sql(f"SELECT json_agg(r ORDER BY id) FROM {tenant}.orders r"))
+            own = f"_source_table = 'postgres.{tenant}.orders' AND __END_AT IS NULL"
+            assert cli.json("sql", f"SELECT {', '.join(rows[0])} FROM orders WHERE {own} ORDER BY id") == rows, tenant
+
+    with contextlib.ExitStack() as stack:
+        old, new = Database(free_port(), stack), Database(free_port(), stack)
+        servers = {"t_1": old, "t_2": old, "t_3": new}
+        # The log of the late tenant's server stays far below that of the first.
+        old.sql("INSERT INTO signals VALUES (txid_current()); SELECT pg_switch_wal();\n" * 8)
+        join("t_1")
+        join("t_2")
+        check()
+        join("t_3")
+        check()
+
+        captures["t_2"].kill()
+        old.sql("DELETE FROM t_2.orders WHERE id = 2; UPDATE t_2.orders SET n = 5 WHERE id = 3")
+        connect("t_2", "again")
+        assert "set `source.on_resnapshot: sync` to delete the rows of postgres.t_2.orders that it lacks" in run(code=1)
+        entry["source"] = dict(on_resnapshot="sync")
+        check()
+
+        for tenant in "t_3", "t_1", "t_2":
+            servers[tenant].sql(f"""ALTER TABLE {tenant}.orders ADD tier int DEFAULT 7;
+                UPDATE {tenant}.orders SET tier = NULL WHERE id = 4; DELETE FROM {tenant}.orders WHERE id = 5""")
+            check()
+        assert cli.json("sql", "SELECT count(*) AS n FROM orders WHERE id = 6") == [{"n": 3}]
