@@ -6,7 +6,7 @@ import pytest
 from change_events import DAY, mysql, pg, snapshot
 from test_column_changes import accept, change, ddl, stopped
 
-SOURCE = {"format": "debezium", "metadata_columns": {"source_table": "_source_table"}}
+SOURCE = {"format": "debezium", "table": "*.t", "metadata_columns": {"source_table": "_source_table"}}
 MERGED = {"name": "t", "keys": ["_source_table", "id"], "source": SOURCE}
 MODES = {
     "current": MERGED,
@@ -94,7 +94,7 @@ def test_tenants_add_a_column_with_one_default_at_different_times(cli, has_state
 
     assert "c.t added it with another default" in stopped(cli, add("c", 30, 8), "STALE_VALUES")
     accept(cli, "STALE_VALUES")
-    cli.apply("t", add("c", 30, 8))
+    cli.apply("t", "stopped.jsonl")
     alter(cli, MERGED, on_resnapshot="sync")
     rows = [change(40, "r", id=1, n=8), change(40, "r", id=2, n=1)]
     for row, mark in zip(rows, ["true", "last"], strict=True):

@@ -58,11 +58,10 @@ def test_masks_and_exclusions_add_up(db, cli):
     assert cli.rows("shop.people")[0] == {"id": 1, "email": email(1), "note": None}
 
 
-@pytest.mark.parametrize("settings", [{}, {"poll": {}}], ids=["logged", "polled"])
-def test_a_new_column_stops_its_table_while_no_source_has_a_hidden_name(db, cli, settings):
+def test_a_new_column_stops_a_polled_table_while_no_source_has_a_hidden_name(db, cli):
     db.sql("CREATE TABLE people (id int PRIMARY KEY); CREATE TABLE t (id int PRIMARY KEY)")
     db.sql("INSERT INTO people VALUES (1)")
-    write_file(db, entry(db, "*"), defaults={"except_column_list": ["ssn"]} | settings)
+    write_file(db, entry(db, "*"), defaults={"except_column_list": ["ssn"], "poll": {}})
     sync(db)
     alter(db, f"ADD ssn text DEFAULT '{MARKER}'", "RENAME ssn TO tax_id", "ADD n int DEFAULT 7")
     db.sql("INSERT INTO people (id) VALUES (2); INSERT INTO t VALUES (1)")

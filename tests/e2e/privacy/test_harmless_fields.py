@@ -1,11 +1,12 @@
 """A mask hides what was meant, and a field that cannot hold its values stops nothing."""
 
+import json
 import re
 import shlex
 
 import pytest
 
-MASKED = {"name": "t", "keys": ["id"], "sequence_by": "id", "mask": {"email": "nullify"}}
+MASKED = {"name": "t", "keys": ["id"], "sequence_by": "id", "mask": {"email": "null"}}
 FIRST = [{"id": 1, "email": "ann@example.com"}, {"id": 2}]
 
 
@@ -52,7 +53,8 @@ def test_a_mask_without_a_column_stops_the_first_batch(cli):
 def test_a_masked_column_that_only_later_events_have_can_be_declared(cli):
     cli.create(MASKED)
     file = cli.write("first.jsonl", [{"id": 2}])
-    follow(cli, cli.fails("apply", "t", file, code=2), "tidegate table alter")
+    [(name, value)] = re.findall('add `(.*): "(.*)"` to the table', cli.fails("apply", "t", file, code=2))
+    cli.run("table", "alter", "t", "-f", "-", stdin=json.dumps(MASKED | {"properties": {name: value}}))
     cli.apply("t", file)
     cli.apply("t", FIRST[:1])
     assert cli.rows("t") == [{"id": 1, "email": None}, {"id": 2, "email": None}]

@@ -159,7 +159,12 @@ pub async fn remove(host: &Host, name: &str, force: bool) -> Result<()> {
     };
     // The slot is removed even if the lake is unreachable.
     for cleanup in cleanups {
-        cleanup.await?;
+        let cleaned = cleanup.await;
+        // A cleanup that fails leaves a pipeline behind, which embedded mode lists only if it is published.
+        if let Some(left) = host.sink.local_state().pipelines.get(name) {
+            local::mark_running(host, &local::spec_of(host, name, left)?)?;
+        }
+        cleaned?;
     }
     deleted.map_err(|e| {
         e.context(format!(

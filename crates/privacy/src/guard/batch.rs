@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use tidegate_change::quoting::shell_word;
 use tidegate_change::spec::{RETIRED, ResolvedSpec, SourceFormat, TableMode};
 use tidegate_change::spelling::is_typo;
 use tidegate_change::{Code, Error, Result, TableSpec, Warning, WarningCode};
@@ -54,13 +53,9 @@ pub fn check_batch(
         check_spelling(resolved, findings, stored)?;
     }
     if let Some(name) = unmatched {
-        let declaration = format!(
-            "tidegate table alter {} --add-column {} string",
-            resolved.spec.name,
-            shell_word(name)
-        );
+        let property = optional_property(name);
         return Err(lost(resolved, &format!("`mask` names the column {name}, which its first batch does not have")).with_hint(
-            format!("if the column has another name, put that in `mask`; if only later events have it, run `{declaration}`"),
+            format!("if the column has another name, put that in `mask`; if only later events have it, add `{property}: \"true\"` to the table's `properties`"),
         ));
     }
     renames::check_announced(resolved, findings)?;

@@ -96,7 +96,9 @@ impl Store {
         let mut database =
             SharedDatabase::open(directory, &file)?.map_or_else(|| create(new()), Ok)?;
         let mut loaded = Loaded::read(&database).inspect_err(|_| database.close())?;
-        if options.is_replica && loaded.state.state.compute.contains(&loaded.identity.node) {
+        let known = newest_membership(&loaded.entries, &loaded.state);
+        let own = known.membership().get_node(&loaded.identity.node);
+        if options.is_replica && own.is_some_and(|peer| peer.is_compute) {
             database.close();
             database = create(loaded.identity)?;
             loaded = Loaded::read(&database).inspect_err(|_| database.close())?;
