@@ -337,13 +337,15 @@ def test_a_merge_that_leaves_equal_versions_warns(cli):
     assert "COLUMN_CHANGED" in [own["code"] for own in cli.json("table", "describe", "t")["warnings"]]
 
 
-def test_a_new_primary_key_or_a_converting_type_warns(cli):
+def test_a_new_primary_key_stops_and_a_converting_type_warns(cli):
     cli.create(DEBEZIUM)
     cli.apply("t", [change(1, id=1, n=5, v="a")])
     harmless = ddl(2, "DROP PRIMARY KEY, ADD PRIMARY KEY (id), MODIFY v varchar(99), MODIFY n bigint")
     assert "SOURCE_DDL" not in warnings(cli.apply("t", [harmless]))
     statements = [ddl(3, "DROP PRIMARY KEY, ADD PRIMARY KEY (n)"), ddl(4, "MODIFY n varchar(9)")]
-    assert warnings(cli.apply("t", statements)).count("SOURCE_DDL") == 2
+    stopped(cli, statements, "KEY_EXTENDED")
+    accept(cli, "KEY_EXTENDED")
+    assert {"KEY_EXTENDED", "SOURCE_DDL"} <= set(warnings(cli.apply("t", "stopped.jsonl")))
 
 
 def test_a_column_that_dms_files_no_longer_have_warns(cli):

@@ -312,8 +312,10 @@ def test_a_table_without_schema_evolution_gets_the_command(cli, mapped):
     file = mirror(cli, schema_evolution="none")
     once(cli, file)
     mapped.alter(id=1, town=2, zip=3)
-    assert "ALTER TABLE copy RENAME COLUMN city TO town" in cli.run("pipeline", "run", "-f", file, "--once").stderr
-    assert ("SOURCE_COLUMN_DIVERGED", "city") in warnings(cli)
+    assert "ALTER TABLE copy RENAME COLUMN city TO town" in cli.fails("pipeline", "run", "-f", file, "--once")
+    cli.run("sql", "ALTER TABLE copy RENAME COLUMN city TO town")
+    once(cli, file)
+    assert "town" in cli.rows("copy")[0]
 
 
 def test_a_dropped_key_stops_the_table(cli, mapped):

@@ -74,7 +74,7 @@ def test_a_new_mirror_replaces_the_rows_of_another_database_only_on_request(db, 
     cli.run("pipeline", "drop", "shop")
     cli.env["PG_URL"] = db.url.replace("127.0.0.1", "localhost")
     db.sql("DELETE FROM t WHERE id = 1")
-    cli.run(*MIRROR, "--once")
+    cli.run(*MIRROR, "--once", "--replace-tables")
     cli.run("pipeline", "drop", "shop")
 
     crm = Database(db.server, f"crm_{db.name}", cli)

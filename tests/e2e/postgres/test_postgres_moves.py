@@ -72,6 +72,8 @@ def test_a_rerun_replaces_the_selection_unless_it_matches_nothing(db, cli):
     cli.run(*MIRROR, "--once", "--tables", "items")
     assert states(cli) == {"shop.orders": "excluded", "shop.items": "following"}
     cli.run(*MIRROR, "--once")
+    assert states(cli) == {"shop.orders": "excluded", "shop.items": "following"}
+    cli.run(*MIRROR, "--once", "--tables", "*")
     assert set(states(cli).values()) == {"following"}
 
 

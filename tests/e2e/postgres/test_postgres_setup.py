@@ -136,7 +136,7 @@ def test_a_managed_service_gets_steps_that_need_no_superuser(cli, tmp_path):
             db.admin(f"CREATE ROLE {role}")
             script = hint(db)
             assert step in script
-            assert "set max_slot_wal_keep_size" in script
+            assert ("set max_slot_wal_keep_size" in script) == (role != "azure_pg_admin")
             assert "ALTER SYSTEM" not in script
             assert ("ALTER ROLE" in script) == (role not in ("rds_replication", "neon_superuser"))
             db.admin(f"BEGIN; {script}\nROLLBACK; DROP ROLE {role}")

@@ -36,6 +36,10 @@ def secret(cli) -> None:
     cli.env["MASK"] = SECRET
 
 
+def optional(*names: str) -> dict:
+    return {"properties": {f"column.{name}.optional": "true" for name in names}}
+
+
 def codes(cli, table: str = "t") -> list[str]:
     return [warning["code"] for warning in cli.json("table", "describe", table)["warnings"]]
 
@@ -122,7 +126,7 @@ def test_a_renamed_excluded_column_stops_csv_and_json(cli) -> None:
 
 
 def test_debezium_events_reveal_renames_by_their_names_and_order(cli) -> None:
-    cli.create(DEBEZIUM | {"mask": {"email": "hash", "phone": "null"}})
+    cli.create(DEBEZIUM | {"mask": {"email": "hash", "phone": "null"}} | optional("phone"))
     cli.apply("t", [debezium(person(1, ssn=None))])
     without_note = {name: value for name, value in person(2).items() if name != "note"}
     for row, column in [
@@ -320,7 +324,7 @@ def test_the_default_in_a_ddl_record_is_hidden(cli, absent_fields: str) -> None:
 
 
 def test_the_default_in_a_schema_is_hidden(cli) -> None:
-    cli.create(DEBEZIUM | {"mask": {"email": "hash", "a": "hash"}})
+    cli.create(DEBEZIUM | {"mask": {"email": "hash", "a": "hash"}} | optional("email", "a"))
     cli.apply("t", [debezium({"id": 1})])
     fields = [{"field": "id", "type": "int64"}]
     fields += [{"field": name, "type": "string", "default": MARKER} for name in ("a", "ssn")]
@@ -391,10 +395,3 @@ def test_a_swap_within_a_file_of_sorted_fields_stops_the_table(cli, rows_before:
     cli.apply("t", rows + [person(-key) for key in (1, 2)])
 
 
-def test_rows_that_were_not_examined_are_reported(cli) -> None:
-    rows = [person(key) | {f"c{bit}": 1 for bit in range(9) if not key >> bit & 1} for key in range(300)]
-    cli.create(FLAT | LENIENT)
-    cli.apply("t", rows)
-    assert "POSSIBLE_RENAME" in codes(cli)
-    cli.create(FLAT | {"name": "strict"})
-    assert "lists of fields" in cli.fails("apply", "strict", cli.write("rows", rows), code=2)

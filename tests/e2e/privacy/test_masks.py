@@ -86,7 +86,7 @@ def test_a_renamed_column_does_not_lose_its_mask(cli):
 
 
 def test_a_default_is_masked(cli):
-    fields = spec(mask={"email": "hash", "nick": "hash"})
+    fields = spec(mask={"email": "hash", "nick": "hash"}) | {"properties": {"column.nick.optional": "true"}}
     fields["schema"][2]["default"] = "nobody"
     cli.create(fields)
     cli.apply("t", [{"id": 1, "seq": 1}])

@@ -198,8 +198,16 @@ impl Preflight {
         let mode = self.setting("gtid_mode");
         let steps = GTID_MODES.iter().skip_while(|own| **own != mode).skip(1);
         let steps = Vec::from_iter(steps.map(|own| self.setting_step("gtid_mode", own)));
-        let consistency = self.setting_step("enforce_gtid_consistency", "ON");
-        (!steps.is_empty()).then(|| format!("{consistency}\n{}", steps.join("\n")))
+        if steps.is_empty() || self.setting("enforce_gtid_consistency") == "ON" {
+            return (!steps.is_empty()).then(|| steps.join("\n"));
+        }
+        // With `ON`, the server rejects some statements of the application. With `WARN`, it only logs them.
+        let [trial, enforced] =
+            ["WARN", "ON"].map(|value| self.setting_step("enforce_gtid_consistency", value));
+        Some(format!(
+            "{trial}\n-- Once the error log shows no violation of GTID consistency under normal load, uncomment this:\n-- {enforced}\n-- {}",
+            steps.join("\n-- ")
+        ))
     }
 
     /// What prevents mirroring any table. `needs_gtids` if the pipeline began with them.

@@ -70,13 +70,16 @@ pub fn check_batch(
 }
 
 /// Whether a mask that matches no column stops the first batch. A mirror checks its source's catalog instead, and a user who
-/// has allowed a column has already been asked.
+/// has allowed a column, or hidden one with almost that name, has already been asked.
 fn is_required(resolved: &ResolvedSpec, findings: &FieldFacts<'_>, name: &str) -> bool {
     let spec = &resolved.spec;
     let has_rows = findings.has_fixed_fields || findings.lacking_first.is_some();
     has_rows
         && spec.source.format != SourceFormat::Postgres
         && !spec.properties.contains_key(&optional_property(name))
+        && !spec
+            .hidden_names()
+            .any(|own| own != name && is_typo(name, own))
         && !findings
             .untyped
             .iter()

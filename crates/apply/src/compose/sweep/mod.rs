@@ -108,7 +108,11 @@ impl Composer {
             return Err(snapshot::repeated_position(&table.resolved.spec.name));
         }
         if latest > Some(sequence) {
-            settled.counts.warnings.push(snapshot::stale_position());
+            let warning = snapshot::stale_position();
+            if let Some(accepted) = &settled.accepted {
+                accepted.check(&table.resolved.spec.name, [&warning])?;
+            }
+            settled.counts.warnings.push(warning);
         }
         let has_scope = Missing::new(&self.means, settled)?.has_scope();
         if table.resolved.spec.max_delete_fraction.is_some() && !self.unseen_files()?.is_empty() {

@@ -441,7 +441,7 @@ impl mirror::Tables for Tables {
         table: &'a str,
         layout: &'a Layout,
         _: bool,
-        _: crate::mirror::StoredRows,
+        _: mirror::StoredRows,
     ) -> BoxFuture<'a, Result<Prepared>> {
         Box::pin(async move {
             drop(self.world.step()?);
