@@ -101,3 +101,23 @@ def test_tenants_add_a_column_with_one_default_at_different_times(cli, has_state
         row["payload"]["source"]["snapshot"] = mark
     cli.apply("t", of("c", *rows))
     assert current(cli, "n") == [("a", 1, 7), ("a", 2, 1), ("b", 1, 7), ("b", 2, 1), ("c", 1, 8), ("c", 2, 1)]
+
+
+def test_a_dump_needs_a_position_of_its_own_tenant(cli):
+    cli.create(MERGED)
+    cli.apply("t", [*of("a", pg("c", 1, "a", 9000, 9100)), *of("b", pg("c", 1, "b", 100, 150))])
+    dump = cli.write("dump.jsonl", [{"_source_table": "b.public.t", "id": 2, "v": "dumped"}])
+    watermark = json.dumps(cli.json("table", "describe", "t")["watermark"])
+    error = cli.fails("apply", "t", dump, "--snapshot-position", watermark, code=None)
+    cli.apply("t", dump, "--snapshot-position", error.partition("--snapshot-position ")[2].strip("'\n"))
+    cli.apply("t", of("b", pg("c", 3, "later", 200, 250, at=5)))
+    assert current(cli) == [("a", 1, "a"), ("b", 2, "dumped"), ("b", 3, "later")]
+
+
+def test_shards_without_their_names_keep_a_column_that_only_some_have(cli):
+    cli.create({"name": "t", "keys": ["id"], "source": {"format": "debezium", "table": "*.t", "on_reset": "ignore"}})
+    for key, (shard, row) in enumerate([("a", {"note": "kept"}), ("b", {}), ("a", {"note": "new"})], 1):
+        [event] = of(shard, pg("c", key, None, key * 10, key * 10 + 5))
+        event["after"] |= row
+        cli.apply("t", [event])
+    assert [row["note"] for row in cli.rows("t")] == ["kept", None, "new"]

@@ -240,6 +240,17 @@ impl Settled {
                     "to remove the rows of a source table, use SQL's DELETE with a condition on {SOURCE_TABLE}"
                 )));
             }
+            for name in &dumped {
+                if let Some(own) = self.source.position_behind_others(name, &sequence) {
+                    let message = format!(
+                        "table {}: only other source tables have reached the position, so later changes of {name} could be lost",
+                        table.name
+                    );
+                    return Err(Error::new(Code::InvalidArgument, message).with_hint(format!(
+                        "resync it by itself, with its own latest position: --snapshot-position '{own}'"
+                    )));
+                }
+            }
             let names = Vec::from_iter(
                 dumped
                     .iter()

@@ -123,7 +123,17 @@ impl Findings {
                 .or_default()
                 .follow(outline, spec)
         });
-        gained.collect()
+        // Shards that share one outline take turns during a migration, which is no drop.
+        let mut patterns = spec
+            .spec
+            .source
+            .table
+            .iter()
+            .flat_map(|own| own.names())
+            .enumerate();
+        let is_mixed =
+            !spec.spec.is_merged() && patterns.any(|(at, own)| at > 0 || own.contains('*'));
+        gained.filter(|_| !is_mixed).collect()
     }
 
     /// The spec in which a column that returns is a new one, if its old values can simply be dropped. None if there is none.
@@ -231,10 +241,7 @@ pub(super) fn other_default(
     value: Option<&Value>,
 ) -> Option<Warning> {
     let column = &resolved.find_column(name)?.column;
-    // The default of a masked column is masked too.
-    let differs =
-        column.default.as_ref() != value && !resolved.spec.mask.contains_key(&column.name);
-    differs.then(|| {
+    (column.default.as_ref() != value).then(|| {
         let cause = format!(
             "{} added it with another default than the other source tables, so its earlier rows have a wrong value",
             printable(source)

@@ -161,9 +161,14 @@ fn possible_rename(spec: &ResolvedSpec, from: &str, to: &str) -> Warning {
 }
 
 fn possible_drop(spec: &ResolvedSpec, name: &str) -> Warning {
+    let source = if spec.spec.is_merged() {
+        "every source table has"
+    } else {
+        "the source"
+    };
     let message = format!(
         "missing from events, while other rows keep its values; this is harmless if the events are older than the \
-         column, but if the source dropped it, run {}",
+         column, but if {source} dropped it, run {}",
         command(spec, "drop-column", &[name])
     );
     Warning::new(WarningCode::PossibleDrop, message).in_column(name)

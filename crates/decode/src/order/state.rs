@@ -13,7 +13,7 @@ use tidegate_change::{Code, Error, Result, StopRemedy, TableSpec, Warning, Warni
 
 use super::deliveries::{Continuation, Recent};
 use super::document_copies::DocumentCopies;
-use super::entry::{LogEntry, Offset, stored_offset};
+use super::entry::{LogEntry, Offset, position_at, stored_offset};
 use super::epochs::{Boundary, Epoch, Point, Span, is_large_fall};
 use super::loads::Loads;
 use super::overtaking::{DateFloors, Dated, MISORDERED};
@@ -204,6 +204,19 @@ impl SourceState {
     pub fn latest_commit_ms(&self) -> Option<i64> {
         let logs = self.sources.values().chain([self]);
         logs.filter_map(|log| Some(log.highest?.time_ms)).max()
+    }
+
+    /// The latest position of a source table, if a resync of it has a position that only another one has reached. That is
+    /// usually the table's watermark, and on another server it would outrank the source table's next changes.
+    #[must_use]
+    pub fn position_behind_others(&self, source: &str, position: &Value) -> Option<Value> {
+        let latest = |log: &Self| {
+            let snapshots = log.rules.current_snapshots().map(|known| known.offset);
+            snapshots.chain(log.highest.map(|point| point.offset)).max()
+        };
+        let (own, wanted) = (latest(self.sources.get(source)?)?, stored_offset(position)?);
+        let is_reached = self.sources.values().any(|log| latest(log) >= Some(wanted));
+        (own < wanted && is_reached).then(|| position_at(own, position))
     }
 
     /// The rules that a batch starts with.

@@ -11,6 +11,17 @@ impl Findings {
             default.value = stored_form(name, &default.value).unwrap_or_default();
             !default.value.is_null()
         });
+        for defaults in self
+            .shape
+            .outlines
+            .iter_mut()
+            .flat_map(|own| &mut own.defaults)
+        {
+            defaults.retain_mut(|(name, value)| {
+                *value = stored_form(name, value).unwrap_or_default();
+                !value.is_null()
+            });
+        }
         for added in &mut self.ddl.columns {
             if let Some(literal) = added.fill.as_mut().and_then(|fill| fill.literal.as_mut()) {
                 match stored_form(&added.change.name, &Value::from(literal.as_str())) {

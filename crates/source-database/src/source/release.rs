@@ -52,6 +52,7 @@ impl Release {
                 tracing::warn!(target: LOG_TARGET, "slot {} stays, because it belongs to the lake from which this one was copied or moved", slot.name);
                 return Ok(None);
             }
+            Err(error) if error.code() == Code::Corrupt => return Err(error),
             // The slot is removed even if the lake is lost.
             Err(error) => tracing::info!(%error, "failed to read the lake's owner"),
         }
