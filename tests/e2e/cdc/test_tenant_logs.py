@@ -108,8 +108,10 @@ def test_a_dump_needs_a_position_of_its_own_tenant(cli):
     cli.apply("t", [*of("a", pg("c", 1, "a", 9000, 9100)), *of("b", pg("c", 1, "b", 100, 150))])
     dump = cli.write("dump.jsonl", [{"_source_table": "b.public.t", "id": 2, "v": "dumped"}])
     watermark = json.dumps(cli.json("table", "describe", "t")["watermark"])
-    error = cli.fails("apply", "t", dump, "--snapshot-position", watermark, code=None)
-    cli.apply("t", dump, "--snapshot-position", error.partition("--snapshot-position ")[2].strip("'\n"))
+    assert "read the position from the database" in cli.fails(
+        "apply", "t", dump, "--snapshot-position", watermark, code=2
+    )
+    cli.apply("t", dump, "--snapshot-position", '{"lsn": 170}')
     cli.apply("t", of("b", pg("c", 3, "later", 200, 250, at=5)))
     assert current(cli) == [("a", 1, "a"), ("b", 2, "dumped"), ("b", 3, "later")]
 

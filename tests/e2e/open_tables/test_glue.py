@@ -53,7 +53,9 @@ def test_an_entry_follows_its_table(cli, aws, free_port):
     alter(cli, SPEC | {"glue_database": "other"})
     assert (len(entries(aws)), len(entries(aws, "other"))) == (0, 1)
     cli.run("table", "drop", NAME, "--yes")
-    assert entries(aws, "other") == [] and [own.key for own in aws.bucket.objects.all()] == ["tables/tidegate-pipelines/.owner.json"]
+    assert entries(aws, "other") == [] and [own.key for own in aws.bucket.objects.all()] == [
+        "tables/tidegate-pipelines/.owner.json"
+    ]
 
 
 def test_an_entry_of_another_table_is_left_alone(cli, aws):

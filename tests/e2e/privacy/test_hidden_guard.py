@@ -393,5 +393,3 @@ def test_a_swap_within_a_file_of_sorted_fields_stops_the_table(cli, rows_before:
     # One record with confused fields is not a migration.
     rows[-3:] = [person(rows_before, email="none", note="help@example.com")]
     cli.apply("t", rows + [person(-key) for key in (1, 2)])
-
-

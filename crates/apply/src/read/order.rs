@@ -20,6 +20,8 @@ pub struct ReadOrder {
     basis: OrderBasis,
     #[serde(skip)]
     source_truncates: BTreeMap<String, Vec<Value>>,
+    #[serde(skip)]
+    watermark: Value,
     pub(crate) rules: OrderRules,
 }
 
@@ -51,6 +53,7 @@ impl ReadOrder {
             rules: before.start_rules(spec, &basis),
             before,
             basis,
+            watermark: progress.watermark,
             source_truncates: snapshot.domain(SOURCE_TRUNCATES).unwrap_or_default(),
         }
     }
@@ -61,6 +64,12 @@ impl ReadOrder {
         self.before
             .divide(spec, &self.basis, memory.source_tables());
         self.rules = self.before.start_rules(spec, &self.basis);
+    }
+
+    /// Whether a position is from the log of another source table.
+    pub(super) fn is_of_other_log(&self, source: &str, position: &Value) -> bool {
+        self.before
+            .is_of_other_log(source, position, &self.watermark)
     }
 
     /// The commit time of the table's latest change before the batch.

@@ -241,14 +241,12 @@ impl Settled {
                 )));
             }
             for name in &dumped {
-                if let Some(own) = self.source.position_behind_others(name, &sequence) {
+                if spec.order.is_of_other_log(name, &sequence) {
                     let message = format!(
                         "table {}: only other source tables have reached the position, so later changes of {name} could be lost",
                         table.name
                     );
-                    return Err(Error::new(Code::InvalidArgument, message).with_hint(format!(
-                        "resync it by itself, with its own latest position: --snapshot-position '{own}'"
-                    )));
+                    return Err(Error::new(Code::InvalidArgument, message).with_hint("read the position from the database of that table before you start the dump"));
                 }
             }
             let names = Vec::from_iter(

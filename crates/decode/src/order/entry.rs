@@ -122,21 +122,6 @@ pub(super) fn stored_offset(sequence: &Value) -> Option<Offset> {
     }
 }
 
-/// The inverse of [`stored_offset`], as a position with the fields of `like`.
-pub(super) fn position_at([first, second]: Offset, like: &Value) -> Value {
-    let counter = ["lsn", "commit_scn"]
-        .into_iter()
-        .find(|name| like[name].is_i64());
-    match counter {
-        Some(name) => serde_json::json!({name: first}),
-        None if like["file"].is_i64() => serde_json::json!({"file": first, "pos": second}),
-        None => {
-            let lsn = format!("{first:08x}:{:08x}:{:04x}", second >> 16, second & 0xffff);
-            serde_json::json!({"commit_lsn": lsn})
-        }
-    }
-}
-
 /// Parses an LSN such as `00000027:00000ac0:0007`.
 fn hex_offset(lsn: &str) -> Option<Offset> {
     let mut digits = lsn.chars().filter(|c| *c != ':');

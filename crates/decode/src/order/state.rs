@@ -13,7 +13,7 @@ use tidegate_change::{Code, Error, Result, StopRemedy, TableSpec, Warning, Warni
 
 use super::deliveries::{Continuation, Recent};
 use super::document_copies::DocumentCopies;
-use super::entry::{LogEntry, Offset, position_at, stored_offset};
+use super::entry::{LogEntry, Offset, stored_offset};
 use super::epochs::{Boundary, Epoch, Point, Span, is_large_fall};
 use super::loads::Loads;
 use super::overtaking::{DateFloors, Dated, MISORDERED};
@@ -206,17 +206,26 @@ impl SourceState {
         logs.filter_map(|log| Some(log.highest?.time_ms)).max()
     }
 
-    /// The latest position of a source table, if a resync of it has a position that only another one has reached. That is
-    /// usually the table's watermark, and on another server it would outrank the source table's next changes.
+    /// Whether the position of a source table's resync is from the log of another one, as the table's watermark may be. On
+    /// another server, it would outrank the source table's next changes.
+    ///
+    /// The offset of a log trails its last change, so the nearest log decides.
     #[must_use]
-    pub fn position_behind_others(&self, source: &str, position: &Value) -> Option<Value> {
+    pub fn is_of_other_log(&self, source: &str, position: &Value, watermark: &Value) -> bool {
         let latest = |log: &Self| {
             let snapshots = log.rules.current_snapshots().map(|known| known.offset);
             snapshots.chain(log.highest.map(|point| point.offset)).max()
         };
-        let (own, wanted) = (latest(self.sources.get(source)?)?, stored_offset(position)?);
-        let is_reached = self.sources.values().any(|log| latest(log) >= Some(wanted));
-        (own < wanted && is_reached).then(|| position_at(own, position))
+        let own = self.sources.get(source).and_then(latest);
+        let Some((own, wanted)) = own.zip(stored_offset(position)) else {
+            return false;
+        };
+        let distance =
+            |[first, second]: Offset| [first.abs_diff(wanted[0]), second.abs_diff(wanted[1])];
+        let mut logs = self.sources.values().filter_map(latest);
+        own < wanted
+            && Some(wanted) <= stored_offset(watermark)
+            && logs.any(|other| distance(other) < distance(own))
     }
 
     /// The rules that a batch starts with.
