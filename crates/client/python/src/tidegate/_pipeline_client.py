@@ -80,7 +80,10 @@ class PipelineClient(Client):
         return clean_from_message(response)
 
     def drop_pipeline(self, name: str, *, force: bool = False) -> None:
-        """Removes a pipeline and its replication slot. Its tables are kept. `force` drops a mirror whose database is unreachable."""
+        """Removes a pipeline and its replication slot. Its tables are kept.
+
+        `force` drops a mirror whose database is unreachable.
+        """
         self._pipeline_call("DropPipeline", name=name, force=force, idempotent=False)
 
     def _pipeline_call(self, method: str, /, **fields: Any) -> Any:
