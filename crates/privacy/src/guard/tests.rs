@@ -75,7 +75,7 @@ fn the_first_batch_checks_the_names_of_the_masks() {
     let lacking = BTreeSet::new();
     for (name, expected) in [
         ("email", STORE),
-        ("phone", "MASK_UNUSED"),
+        ("phone", STOP),
         ("emial", STOP),
         ("note.city", STOP),
     ] {

@@ -75,7 +75,7 @@ fn histories_reach_every_kind_of_outcome() {
 }
 
 #[test]
-fn append_histories_deliver_records_again_and_refuse_deletes() {
+fn append_histories_store_every_valid_record_and_refuse_deletes() {
     let (mut appended, mut again, mut refused, mut rejects) = (0, 0, 0, 0);
     for seed in 0..2_000 {
         let history = random_history(seed);
@@ -97,7 +97,7 @@ fn append_histories_deliver_records_again_and_refuse_deletes() {
         }
     }
     assert!(
-        appended > 2_000 && again > 500 && refused > 10 && rejects > 50,
+        appended > 2_000 && again == 0 && refused > 10 && rejects > 50,
         "appended {appended}, again {again}, refused {refused}, rejects {rejects}"
     );
 }

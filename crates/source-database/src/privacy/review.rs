@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use tidegate_capture::mirror::{MirrorName, member_name};
 use tidegate_change::{Code, Error, Result, WarningCode};
+use tidegate_privacy::identity::renamed;
 use tidegate_privacy::identity::{
     Ancestry, Descent, Followed, MemberColumns, Needed, Rules, SourceIdentity, compare_with_table,
     find_suspicions, former_tables, inherit_hiding, lineage, stop, suspect_unseen_renames,
@@ -16,7 +17,6 @@ use tidegate_stream::spec::Target;
 use super::suspicions::{guard_reused_names, open_suspicions};
 use super::withheld::{check_replacement, has_stored_target, restriction};
 use crate::progress::{HasDatabase, HasDatabaseTable};
-use crate::target::renamed;
 use crate::warnings::{WarningScope, end_warning, warn_once};
 
 /// The results of a review.

@@ -48,7 +48,7 @@ impl ComparedSides {
     pub(crate) fn by_source_key(resolved: &ResolvedSpec, source: &Layout) -> Result<Self> {
         let (spec, hidden) = (&resolved.spec, resolved.hidden());
         let is_stored = |key: &String| {
-            let name = crate::target::renamed(spec, key);
+            let name = super::renamed(spec, key);
             hidden.get(name).is_none() && !spec.omits_column(name)
         };
         Self::new(
