@@ -217,7 +217,7 @@ impl Capture {
             // A later update replaces it.
             let mut has_had_phone = false;
             records.retain(|line| {
-                let is_row = topic_of(line).ends_with(&topic) && line.contains("after");
+                let is_row = topic_of(line).ends_with(&topic) && line.contains(r#""after":{"#);
                 let has_phone = is_row && line.contains("phone");
                 has_had_phone |= has_phone;
                 has_phone || !is_row || !has_had_phone
