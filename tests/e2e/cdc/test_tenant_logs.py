@@ -123,3 +123,10 @@ def test_shards_without_their_names_keep_a_column_that_only_some_have(cli):
         event["after"] |= row
         cli.apply("t", [event])
     assert [row["note"] for row in cli.rows("t")] == ["kept", None, "new"]
+
+
+def test_the_first_batch_has_the_snapshots_of_two_tenants(cli):
+    cli.create(MERGED)
+    first = [*snapshot({1: "a"}, 9000), pg("c", 2, "a", 9000, 9100, at=5)]
+    cli.apply("t", [*of("a", *first), *of("b", *snapshot({1: "b"}, 9500, at=DAY))])
+    assert current(cli) == [("a", 1, "a"), ("a", 2, "a"), ("b", 1, "b")]

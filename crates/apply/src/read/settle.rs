@@ -7,9 +7,11 @@ use std::sync::Arc;
 
 use arrow::datatypes::DataType;
 use serde::{Deserialize, Serialize};
-use tidegate_change::spec::{ResolvedSpec, TableLayout, TableMode};
+use tidegate_change::spec::{ResolvedSpec, SOURCE_TABLE, TableLayout, TableMode};
 use tidegate_change::{AcceptedCauses, Error, Result};
-use tidegate_decode::{BatchRows, DdlMemory, Findings, SourceState, TypeConversion, evolve};
+use tidegate_decode::{
+    BatchRows, DdlMemory, Findings, Observed, SourceState, TypeConversion, evolve,
+};
 use tidegate_delta::actions::DomainMetadata;
 use tidegate_privacy::guard::guard_columns;
 
@@ -142,6 +144,14 @@ pub(crate) fn settle(spec: &ReadSpec, mut summaries: Vec<ReadSummary>) -> Result
     if spec.snapshot.is_some() {
         // Its rows take the given position instead of their own.
         findings.order = std::mem::take(&mut findings.order).into_loads();
+    }
+    // Until the table has this column, the events of all source tables look like one log.
+    let names_sources = |resolved: &ResolvedSpec| resolved.column(SOURCE_TABLE).is_some();
+    if spec.order.rules.by_source
+        && !names_sources(&spec.resolved)
+        && evolved.as_ref().is_some_and(names_sources)
+    {
+        findings.order = Observed::default();
     }
     let (order, advance) = spec.order.settle(&spec.resolved.spec, &findings.order)?;
     if evolved.is_some() || order != spec.order {
