@@ -145,12 +145,7 @@ pub(crate) fn settle(spec: &ReadSpec, mut summaries: Vec<ReadSummary>) -> Result
         // Its rows take the given position instead of their own.
         findings.order = std::mem::take(&mut findings.order).into_loads();
     }
-    // Until the table has this column, the events of all source tables look like one log.
-    let names_sources = |resolved: &ResolvedSpec| resolved.column(SOURCE_TABLE).is_some();
-    if spec.order.rules.by_source
-        && !names_sources(&spec.resolved)
-        && evolved.as_ref().is_some_and(names_sources)
-    {
+    if gains_source_column(spec, evolved.as_ref()) {
         findings.order = Observed::default();
     }
     let (order, advance) = spec.order.settle(&spec.resolved.spec, &findings.order)?;
@@ -200,6 +195,12 @@ pub(crate) fn settle(spec: &ReadSpec, mut summaries: Vec<ReadSummary>) -> Result
         });
     }
     Ok(settlement)
+}
+
+/// Whether a round lacked the column that names each event's source table, so that all events looked like one log.
+fn gains_source_column(spec: &ReadSpec, evolved: Option<&ResolvedSpec>) -> bool {
+    let has_it = |resolved: &ResolvedSpec| resolved.column(SOURCE_TABLE).is_some();
+    spec.order.rules.by_source && !has_it(&spec.resolved) && evolved.is_some_and(has_it)
 }
 
 /// Settles a round that changed neither the columns nor the order.
