@@ -13,7 +13,7 @@ def row(key, fields=None):
 @pytest.mark.core
 def test_the_event_is_quarantined_in_the_first_batch_and_later(cli, source_format):
     cli.create(SPEC | {"source": {"format": source_format}})
-    cli.run("table", "acknowledge", "t", "--code", "COLUMN_SPLIT", "--always")
+    cli.run("table", "acknowledge", "t", "--code", "COLUMN_SPLIT", "--code", "COLUMN_REUSED", "--always")
     shapes = [{"": None, "s": {"a": 1}}, {"": 1}, {" ": 1}, {"s": {"a": 1, "": 2}}, {"list": [{"a": 1, "": 2}]}]
     for first in (10, 20):
         events = [row(key, fields) for key, fields in enumerate(shapes, first)]

@@ -30,6 +30,7 @@ SEATS_OPTIONS = {
     "signal.data.collection": "public.signals",
     "unavailable.value.placeholder": PLACEHOLDER,
     "converter.schemas.enable": "false",
+    "converter.replace.null.with.default": "false",
 }
 
 
