@@ -13,12 +13,14 @@ def row(key, fields=None):
 @pytest.mark.core
 def test_the_event_is_quarantined_in_the_first_batch_and_later(cli, source_format):
     cli.create(SPEC | {"source": {"format": source_format}})
-    cli.run("table", "acknowledge", "t", "--code", "COLUMN_SPLIT", "--code", "COLUMN_REUSED", "--always")
+    cli.run("table", "acknowledge", "t", "--code", "COLUMN_SPLIT", "--always")
     shapes = [{"": None, "s": {"a": 1}}, {"": 1}, {" ": 1}, {"s": {"a": 1, "": 2}}, {"list": [{"a": 1, "": 2}]}]
     for first in (10, 20):
         events = [row(key, fields) for key, fields in enumerate(shapes, first)]
         if source_format == "debezium":
             source = {"connector": "postgresql", "schema": "s", "table": "t"}
+            # Debezium lists every column in every row.
+            events = [{"s": None, "list": None} | own for own in events]
             events = [{"op": "c", "after": own, "source": source | {"lsn": own["id"]}} for own in events]
         assert cli.apply("t", events)["quarantined"] == 4
     assert [(own["id"], own["s"]) for own in cli.rows("t")] == [(10, {"a": 1}), (20, {"a": 1})]

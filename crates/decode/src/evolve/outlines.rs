@@ -159,7 +159,15 @@ impl Findings {
                 let mut outlines = self.shape.outlines.iter();
                 let has_old_values = outlines
                     .any(|own| own.at <= lost_at && own.fields.iter().any(|field| field == name));
-                if lost_at.is_none() || has_old_values || self.announces(name) {
+                // A loss within this batch would be found again in every round.
+                let since = resolved.column(name).map(|column| column.since);
+                let mut losses = self
+                    .ddl
+                    .outlines
+                    .values()
+                    .filter_map(|known| known.lost.get(name));
+                let was_lost = losses.any(|(_, added)| Some(*added) == since);
+                if lost_at.is_none() || !was_lost || has_old_values || self.announces(name) {
                     return None;
                 }
                 // If the table cannot drop the column, it stops instead.
