@@ -30,7 +30,6 @@ SEATS_OPTIONS = {
     "signal.data.collection": "public.signals",
     "unavailable.value.placeholder": PLACEHOLDER,
     "converter.schemas.enable": "false",
-    "converter.replace.null.with.default": "false",
 }
 
 
@@ -267,7 +266,8 @@ def test_three_tenants_on_two_servers_share_a_history(cli, tmp_path, free_port, 
     captures, landed, marks = {}, {}, itertools.count(1000)
 
     def connect(tenant, slot):
-        captures[tenant].start(servers[tenant], slot, {"table.include.list": f"{tenant}.orders"})
+        options = {"table.include.list": f"{tenant}.orders", "converter.replace.null.with.default": "false"}
+        captures[tenant].start(servers[tenant], slot, options)
         captures[tenant].wait_for('"snapshot":"last"')
 
     def join(tenant):
