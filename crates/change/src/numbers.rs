@@ -27,6 +27,9 @@ pub const VALUE_TYPES: [DataType; 3] = [
 /// The same for a key or partition column. Its type cannot change later, so it starts with room on both sides.
 pub const KEY_TYPES: [DataType; 1] = [DataType::Decimal128(38, 10)];
 
+/// The key in the metadata of a field that marks its decimals as such numbers, for rows that belong to no table.
+pub const EXACT_FIELD: &str = "tidegate.exact";
+
 /// The digits that some numbers need.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NumberDigits {

@@ -232,7 +232,7 @@ impl<V: Serialize> StoredView<V> {
 pub const FLOW_PREFIX: &str = "flow-";
 
 /// Rises with each release whose planner corrects results, so that the views of earlier ones are planned again.
-pub const PLANNER_REVISION: u32 = 3;
+pub const PLANNER_REVISION: u32 = 4;
 /// The revision of release 0.8.0. Earlier planners had faults that the text of a plan does not show.
 const RELIABLE_PLANNER_MIN: u32 = 3;
 

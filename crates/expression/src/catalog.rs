@@ -86,7 +86,10 @@ impl Catalog {
             Arc::new(UnicodeFunctionPlanner),
         ];
         if dialect == Dialect::Spark {
-            planners.insert(0, Arc::new(spark::Resolver(ansi)));
+            planners.insert(
+                0,
+                Arc::new(spark::Resolver(ansi, spark::ColumnOrigins::default())),
+            );
         }
         Self { dialect, planners }
     }

@@ -42,6 +42,12 @@ pub enum TextComparison {
 pub type TextComparisons = BTreeMap<String, BTreeSet<TextComparison>>;
 
 impl TextComparison {
+    /// Whether it marks a number that its database gives no Delta type.
+    #[must_use]
+    pub fn is_number(&self) -> bool {
+        matches!(self, Self::Number | Self::FixedScaleNumber)
+    }
+
     /// Identifies a label without quoting it, because it is also a value of rows.
     #[must_use]
     pub fn label_digest(label: &str) -> String {
@@ -72,7 +78,17 @@ impl TableSpec {
     #[must_use]
     pub fn marks_number(&self, column: &str) -> bool {
         let marks = self.text_comparisons().remove(column).unwrap_or_default();
-        marks.contains(&TextComparison::Number) || marks.contains(&TextComparison::FixedScaleNumber)
+        marks.iter().any(TextComparison::is_number)
+    }
+
+    /// Marks a column as such a number.
+    pub fn mark_number(&mut self, column: &str) {
+        if !self.marks_number(column) {
+            let mut marks = self.text_comparisons();
+            let own = marks.entry(column.to_owned()).or_default();
+            own.insert(TextComparison::Number);
+            self.set_text_comparisons(&marks);
+        }
     }
 
     /// Whether a change of type converts such a number. All files are then rewritten, and every value must fit (R-E2).

@@ -14,6 +14,7 @@ use datafusion_expr::{
     ColumnarValue, Expr, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature,
     Volatility,
 };
+use tidegate_change::Digest;
 
 use super::shortcuts::{self, ArrayShortcut};
 use super::value::size::{self, Budget};
@@ -23,6 +24,9 @@ use super::value::{Value, build, null_on_error, read};
 const CHUNK_BYTES: usize = 1 << 20;
 /// Constants above this size are checked against the number of rows that repeat them.
 const LARGE_CONSTANT_BYTES: usize = 32 << 10;
+/// DataFusion names every level of an expression whenever it needs a type, which would make the planning of a long sum cubic.
+/// A deeper call is therefore named by a digest.
+const NAMED_DEPTH_MAX: usize = 16;
 
 /// The arguments of one row.
 #[derive(Debug)]
@@ -75,6 +79,10 @@ pub(super) struct Kernel {
     signature: Signature,
     /// The column that a cast of text reads, for its errors.
     parsed_column: Option<String>,
+    /// The most kernels on a path from this one down.
+    depth: usize,
+    /// What stands for the text of the arguments, if this call is deep.
+    digest: Option<String>,
 }
 
 impl Kernel {
@@ -85,7 +93,12 @@ impl Kernel {
         };
         let parsed = arguments.first().filter(|_| name.starts_with("parse<"));
         let parsed_column = parsed.and_then(only_column);
+        let depth = 1 + arguments.iter().map(depth_of).max().unwrap_or_default();
+        let digest =
+            (depth > NAMED_DEPTH_MAX).then(|| Digest::of(names_of(&arguments).as_bytes()).to_hex());
         ScalarUDF::new_from_impl(Self {
+            depth,
+            digest,
             name: name.to_owned(),
             shortcut: shortcuts::find(name),
             result,
@@ -112,6 +125,17 @@ impl Kernel {
         }
         error
     }
+}
+
+fn depth_of(expression: &Expr) -> usize {
+    match expression {
+        Expr::Cast(cast) => depth_of(&cast.expr),
+        other => Kernel::of(other).map_or(0, |kernel| kernel.depth),
+    }
+}
+
+fn names_of(arguments: &[Expr]) -> String {
+    Vec::from_iter(arguments.iter().map(|own| own.schema_name().to_string())).join(",")
 }
 
 fn only_column(expression: &Expr) -> Option<String> {
@@ -141,6 +165,11 @@ impl ScalarUDFImpl for Kernel {
 
     fn signature(&self) -> &Signature {
         &self.signature
+    }
+
+    fn schema_name(&self, arguments: &[Expr]) -> Result<String> {
+        let arguments = self.digest.clone().unwrap_or_else(|| names_of(arguments));
+        Ok(format!("{}({arguments})", self.name))
     }
 
     fn return_type(&self, _: &[DataType]) -> Result<DataType> {

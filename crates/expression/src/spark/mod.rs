@@ -27,6 +27,7 @@ pub use higher_order::higher_order;
 pub use json::variant::read_variants;
 pub use kernel::guard_constants;
 pub use records::{JsonColumns, RowBuilder, TimeFormats, UnreadMembers};
+pub use resolve::exact::{ColumnOrigins, NumberOrigin, has_decimal, unrounded};
 pub use resolve::{AnsiMode, EXTREME_BY, Resolver, Typed, carrier, function_names};
 pub use shortcuts::to_decimals;
 pub use sorted_maps::{has_map, with_sorted_maps};

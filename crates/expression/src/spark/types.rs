@@ -14,7 +14,7 @@ pub(super) const DURATION: DataType = DataType::Duration(TimeUnit::Microsecond);
 /// Any other interval. Its units are unknown, so it cannot be cast.
 pub(super) const INTERVAL: DataType = DataType::Interval(IntervalUnit::MonthDayNano);
 
-const DIGITS_MAX: i32 = 38;
+pub(super) const DIGITS_MAX: i32 = 38;
 /// The scale that arithmetic keeps when it has to give up digits.
 const ADJUSTED_SCALE_MIN: i32 = 6;
 

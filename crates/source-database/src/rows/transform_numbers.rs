@@ -3,7 +3,7 @@
 //! The query gets each of them as the first decimal type that holds the values of the batch. So the type of a result such
 //! as `price * quantity` varies, and it becomes text again, for which the table chooses a decimal as for any other number.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use arrow::array::{ArrayRef, Int64Array, RecordBatch};
@@ -110,7 +110,10 @@ fn replace_columns(
     for (field, values) in fields.iter_mut().zip(&mut columns) {
         if names.contains_key(field.name()) {
             *values = replace(field.name(), values)?;
-            *field = Arc::new(Field::new(field.name(), values.data_type().clone(), true));
+            let is_decimal = numbers::has_decimals(values.data_type());
+            let mark = is_decimal.then(|| (numbers::EXACT_FIELD.to_owned(), String::new()));
+            let typed = Field::new(field.name(), values.data_type().clone(), true);
+            *field = Arc::new(typed.with_metadata(HashMap::from_iter(mark)));
         }
     }
     RecordBatch::try_new(Arc::new(Schema::new(fields)), columns).map_err(failed)

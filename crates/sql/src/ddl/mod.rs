@@ -89,7 +89,7 @@ pub(crate) async fn new_spec(
     table: &str,
     statement: &CreateTable,
 ) -> Result<TableSpec> {
-    let mut definition = statement.definition.clone();
+    let (mut definition, mut exact) = (statement.definition.clone(), Vec::new());
     if definition.columns.is_empty() {
         let query = statement
             .query
@@ -98,11 +98,13 @@ pub(crate) async fn new_spec(
         let mut planner = Planner::open(context).await?;
         let plan = planner.query(query).await?;
         definition.columns = columns_of(&*planner.result_schema(&plan)?)?;
+        exact = planner.exact_columns(&plan)?;
     }
     let has_sequence = definition.properties.contains_key("tidegate.sequence_by");
     let mode = implied_mode(&definition.primary_key, has_sequence);
     let base = parse_spec(&json!({"name": table, "mode": mode, "dialect": "spark"}))?;
-    let spec = definition.apply_to(context.session.with_table_defaults(base))?;
+    let mut spec = definition.apply_to(context.session.with_table_defaults(base))?;
+    exact.iter().for_each(|column| spec.mark_number(column));
     Ok(definition.with_key_rule(spec))
 }
 

@@ -16,6 +16,7 @@ mod target;
 use std::sync::Arc;
 
 use arrow::datatypes::DataType::Int64;
+use datafusion::common::DFSchema;
 use datafusion::logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder, lit};
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, stream};
@@ -28,6 +29,7 @@ use tidegate_engine::TableEngine;
 use tidegate_engine::access::Permission;
 use tidegate_engine::lineage::Lineage;
 use tidegate_engine::statements::{Edit, ViewCounts};
+use tidegate_expression::spark::ColumnOrigins;
 use tidegate_query::Scan;
 
 use crate::catalog::check_no_view;
@@ -447,6 +449,7 @@ async fn modify_subset(
 ) -> Result<(RowEdits, Vec<Expr>)> {
     let mut rows = target.rows(subset)?;
     let schema = Arc::clone(rows.schema());
+    planner.note_origins(rows.plan(), &schema)?;
     if let Some(filter) = filter {
         rows = rows
             .filter(planner.expression(filter, &schema).await?)
@@ -503,30 +506,31 @@ async fn plan_insert(
             })
             .collect(),
     };
-    let assign = |names: &[String], values: Vec<Expr>, rule: FieldMatch| {
-        let names = receiving_columns(target, names, values.len());
-        if names.len() != values.len() {
-            return Err(invalid(format!(
-                "INSERT expects {} columns, found {}",
-                names.len(),
-                values.len()
-            )));
-        }
-        let constants = target.static_values.iter().cloned();
-        let constants = constants.map(|(name, value)| (name, lit(value)));
-        let assigned = names.iter().cloned().zip(values).chain(constants);
-        let assigned = Vec::from_iter(assigned);
-        partitions::check_assigned(target, &assigned)?;
-        target.assign(assigned, false, rule)
-    };
     let is_by_name = matches!(columns, InsertColumns::ByName);
     // Declared columns take structs as those of a materialized view do.
     let rule = FieldMatch::of_insert(is_by_name || target.is_defined);
+    let assign =
+        |names: &[String], values: Vec<Expr>, origins: &ColumnOrigins, scope: &DFSchema| {
+            let names = receiving_columns(target, names, values.len());
+            if names.len() != values.len() {
+                return Err(invalid(format!(
+                    "INSERT expects {} columns, found {}",
+                    names.len(),
+                    values.len()
+                )));
+            }
+            let constants = target.static_values.iter().cloned();
+            let constants = constants.map(|(name, value)| (name, lit(value)));
+            let assigned = names.iter().cloned().zip(values).chain(constants);
+            let assigned = Vec::from_iter(assigned);
+            partitions::check_assigned(target, &assigned)?;
+            target.assign(target.unrounded(assigned, origins, scope)?, false, rule)
+        };
     if let Some(rows) = planner.values(query).await?.filter(|_| !is_by_name) {
         // Each value is cast to its column. A type common to all rows would turn '007' beside 8 into 7.
         let rows = rows
             .into_iter()
-            .map(|row| assign(&names, row, rule))
+            .map(|row| assign(&names, row, &planner.origins, &DFSchema::empty()))
             .collect::<Result<_>>()?;
         LogicalPlanBuilder::values(rows)
             .and_then(LogicalPlanBuilder::build)
@@ -540,7 +544,9 @@ async fn plan_insert(
             names = given.iter().map(|column| column.name.clone()).collect();
         }
         names = receiving_columns(target, &names, given.len());
-        let values = assign(&names, given.into_iter().map(Expr::Column).collect(), rule)?;
+        planner.note_origins(&source, source.schema())?;
+        let given = given.into_iter().map(Expr::Column).collect();
+        let values = assign(&names, given, &planner.origins, source.schema())?;
         let plan = edits::project(LogicalPlanBuilder::from(source.clone()), values)?;
         Ok((plan, Some((source, names))))
     }

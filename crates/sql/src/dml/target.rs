@@ -14,12 +14,13 @@ use tidegate_change::{Code, Error, Result, TableSpec, json};
 use tidegate_delta::actions::SPEC_DOMAIN;
 use tidegate_engine::lineage::VIEW_DEFINITION;
 use tidegate_expression::GeneratedColumns;
+use tidegate_expression::spark::{ColumnOrigins, NumberOrigin};
 use tidegate_query::Scan;
 
 use crate::catalog::spec::{APPEND_ONLY, find_column, is_not_null};
 use crate::error::{from_arrow, from_datafusion, invalid, unknown_column};
 use crate::execution::Deadline;
-use crate::functions::{FieldMatch, Function};
+use crate::functions::{FieldMatch, Function, may_round};
 use crate::plan::Planner;
 use crate::sources::{Subset, TableRows, scan_of};
 use crate::syntax::statement::{Action, Dml, DmlKind, Values};
@@ -140,7 +141,42 @@ impl Target {
             Action::Update(Values::Star(_)) if self.evolves_schema => FieldMatch::NameOrStored,
             _ => self.field_match(),
         };
+        let assigned = self.unrounded(assigned, &planner.origins, scope)?;
         self.assign(assigned, !matches!(action, Action::Insert(_)), rule)
+    }
+
+    /// Guards the values that must keep their digits: exact numbers, and those for a column whose type nobody chose.
+    pub(super) fn unrounded(
+        &self,
+        mut assigned: Vec<(String, Expr)>,
+        origins: &ColumnOrigins,
+        scope: &DFSchema,
+    ) -> Result<Vec<(String, Expr)>> {
+        for (name, value) in &mut assigned {
+            let name = find_column(&self.visible, name)?;
+            let to = self
+                .visible
+                .field_with_name(&name)
+                .map_err(from_arrow)?
+                .data_type();
+            let is_marked = self.spec.marks_number(&name);
+            if !(is_marked || origins.has_exact()) {
+                continue;
+            }
+            let typed = origins.typed(value, scope).map_err(from_datafusion)?;
+            let is_exact = match typed.origin {
+                NumberOrigin::Exact => true,
+                NumberOrigin::Declared => {
+                    is_marked
+                        && NumberOrigin::of(value, &|_| typed.origin) != NumberOrigin::Quotient
+                }
+                NumberOrigin::Quotient => false,
+            };
+            if is_exact && may_round(&typed.data_type, to) {
+                *value = Function::Unrounded(name, to.clone()).call(vec![typed.expr]);
+            }
+        }
+        Ok(assigned)
     }
 
     /// The rule for a struct that `UPDATE` or `MERGE` assigns explicitly.

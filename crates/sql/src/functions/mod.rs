@@ -12,12 +12,14 @@ use datafusion::logical_expr::{
     ColumnarValue, Expr, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility,
 };
 use datafusion::sql::sqlparser::ast;
+use tidegate_change::numbers::element_type;
 use tidegate_change::variant::VARIANT;
 use tidegate_change::{Code, Error};
 use tidegate_expression::spark::{self, CastMode};
 pub(crate) use tidegate_expression::spark::{sql_type, table_type};
 
 use crate::error::to_datafusion;
+use crate::syntax::ddl::BY_NAME;
 use crate::syntax::types::sql_name;
 pub(crate) use row_ids::{INCREASING_ID, increasing_id};
 use structs::arrange;
@@ -25,6 +27,8 @@ pub(crate) use structs::{FieldMatch, check_fields, is_unnamed, position_of};
 
 /// Starts the name of a parameter's function; its index follows.
 const PARAMETER: &str = "parameter:";
+/// Stands for the name of a view's column in messages.
+const OF_VIEW: &str = "of the view";
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Function {
@@ -32,6 +36,10 @@ pub(crate) enum Function {
     TryCast(DataType),
     /// The cast of a value that is stored in this column. `FieldMatch::NameOrStored` also takes the stored value.
     Assign(String, DataType, FieldMatch),
+    /// Fails unless this column can store an exact number without rounding it.
+    Unrounded(String, DataType),
+    /// The cast of a logical view's column to the type of the second argument.
+    ByName,
     Parameter(usize, ScalarValue),
 }
 
@@ -53,11 +61,14 @@ impl Function {
             Self::Cast(to) => format!("store<{to}>"),
             Self::TryCast(to) => format!("try_store<{to}>"),
             Self::Assign(column, ..) => format!("assign<{column}>"),
+            Self::Unrounded(column, _) => format!("unrounded<{column}>"),
+            Self::ByName => BY_NAME.to_owned(),
             Self::Parameter(index, _) => format!("{PARAMETER}{index}"),
         };
         let signature = match self {
             Self::Parameter(..) => Signature::nullary(Volatility::Immutable),
             Self::Assign(..) => Signature::variadic_any(Volatility::Immutable),
+            Self::ByName => Signature::any(2, Volatility::Immutable),
             _ => Signature::any(1, Volatility::Immutable),
         };
         ScalarUDF::new_from_impl(Udf {
@@ -90,9 +101,14 @@ impl ScalarUDFImpl for Udf {
 
     fn return_type(&self, arguments: &[DataType]) -> Result<DataType> {
         Ok(match &self.function {
-            Function::Cast(to) | Function::TryCast(to) => to.clone(),
+            Function::Cast(to) | Function::TryCast(to) | Function::Unrounded(_, to) => to.clone(),
             Function::Assign(column, to, rule) => {
                 check_fields(&arguments[0], column, to, *rule).map_err(to_datafusion)?;
+                to.clone()
+            }
+            Function::ByName => {
+                let (from, to) = (&arguments[0], &arguments[1]);
+                check_fields(from, OF_VIEW, to, FieldMatch::NameIfAny).map_err(to_datafusion)?;
                 to.clone()
             }
             Function::Parameter(_, value) => value.data_type(),
@@ -114,6 +130,12 @@ impl ScalarUDFImpl for Udf {
                 convert(&values.map_err(to_datafusion)?, to, false)?
             }
             (Function::TryCast(to), [values]) => convert(values, to, true)?,
+            (Function::ByName, [values, typed]) => {
+                assign(values, OF_VIEW, typed.data_type()).map_err(to_datafusion)?
+            }
+            (Function::Unrounded(column, to), [values]) => {
+                unrounded(values, column, to).map_err(to_datafusion)?
+            }
             (Function::Assign(column, to, rule), [values, stored @ ..]) => {
                 let values = arrange(values, (column, to), *rule, stored.first());
                 values
@@ -142,6 +164,26 @@ pub(crate) fn convert(
             CastMode::Store
         },
     )?)
+}
+
+/// Casts exact numbers to the type of a column, which must hold all their digits.
+pub(crate) fn unrounded(values: &ArrayRef, column: &str, to: &DataType) -> Result<ArrayRef, Error> {
+    let name = sql_name(to)?;
+    spark::unrounded(values, to).ok_or_else(|| {
+        let message = format!("column {column}: {name} cannot hold all digits of a number without a declared precision");
+        Error::new(Code::InvalidValue, message).with_hint(format!(
+            "give the column a wider type with ALTER TABLE, or round the value with CAST(value AS {name})"
+        ))
+    })
+}
+
+/// Whether a cast between two types of exact numbers, or arrays of them, can change a value.
+pub(crate) fn may_round(from: &DataType, to: &DataType) -> bool {
+    let (from_element, element) = (element_type(from), element_type(to));
+    from != to
+        && from.is_nested() == to.is_nested()
+        && matches!(from_element, DataType::Decimal128(..))
+        && (element.is_integer() || matches!(element, DataType::Decimal128(..)))
 }
 
 /// Casts the values of a view's query to the type of the column that stores them.

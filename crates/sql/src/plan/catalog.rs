@@ -21,15 +21,16 @@ use datafusion::sql::planner::{NullOrdering, ParserOptions, PlannerContext, SqlT
 use datafusion::sql::sqlparser::ast;
 use tidegate_change::{Error, Result};
 use tidegate_expression::spark::syntax::lower;
-use tidegate_expression::spark::{AnsiMode, Resolver, carrier, function_names};
+use tidegate_expression::spark::{AnsiMode, ColumnOrigins, Resolver, carrier, function_names};
 
-use super::comparisons::NumericText;
+use super::comparisons::{NumericText, RowOrder, Trace};
 use super::from_items::FromItems;
 use super::operators::SparkOperators;
 use crate::error::from_datafusion;
 use crate::execution::aside;
 use crate::functions::Function;
 use crate::functions::{INCREASING_ID, increasing_id};
+use crate::syntax::ddl::BY_NAME;
 use crate::syntax::types::arrow_type;
 
 #[derive(Clone)]
@@ -40,6 +41,7 @@ pub(super) struct Catalog<'a> {
     planners: Vec<Arc<dyn ExprPlanner>>,
     operators: [Arc<dyn RelationPlanner>; 2],
     ansi: AnsiMode,
+    origins: ColumnOrigins,
 }
 
 impl<'a> Catalog<'a> {
@@ -48,9 +50,10 @@ impl<'a> Catalog<'a> {
         tables: HashMap<String, Arc<dyn TableProvider>>,
         parameters: &'a [ScalarValue],
         ansi: AnsiMode,
+        origins: ColumnOrigins,
     ) -> Self {
         let mut planners = state.expr_planners().to_vec();
-        planners.insert(0, Arc::new(Resolver(ansi)));
+        planners.insert(0, Arc::new(Resolver(ansi, origins.clone())));
         Self {
             state,
             tables,
@@ -58,10 +61,18 @@ impl<'a> Catalog<'a> {
             planners,
             operators: [
                 Arc::new(FromItems::default()),
-                Arc::new(SparkOperators(ansi)),
+                Arc::new(SparkOperators(Resolver(ansi, origins.clone()))),
             ],
             ansi,
+            origins,
         }
+    }
+
+    /// The same catalog, in which more columns have a known origin.
+    fn with_origins(&self, mut origins: ColumnOrigins) -> Self {
+        origins.extend(self.origins.clone());
+        let tables = self.tables.clone();
+        Self::new(self.state, tables, self.parameters, self.ansi, origins)
     }
 
     fn planner(&self) -> SqlToRel<'_, Self> {
@@ -92,30 +103,53 @@ impl<'a> Catalog<'a> {
             return Err(Error::internal("expected a query"));
         };
         let statement = ast::Statement::Query(query);
-        let plan = aside(|| {
-            self.planner()
-                .sql_statement_to_plan_with_context(statement.clone(), &mut context.clone())
-        })
-        .map_err(from_datafusion)?;
-        let Some(numbers) = NumericText::of(&plan, self.ansi)? else {
+        let plan_in = |catalog: &Self| {
+            let planned = aside(|| {
+                catalog
+                    .planner()
+                    .sql_statement_to_plan_with_context(statement.clone(), &mut context.clone())
+            });
+            planned.map_err(from_datafusion)
+        };
+        let (mut catalog, mut plan) = (self.clone(), plan_in(self)?);
+        let mut trace = Trace::of(&plan, RowOrder::Ignored)?;
+
+        // The first plan shows which columns are exact, and the second which of them a cast has declared.
+        for _ in 0..2 {
+            let next = self.with_origins(trace.origins.clone());
+            if !trace.origins.has_exact() || next.origins == catalog.origins {
+                break;
+            }
+            (plan, catalog) = (plan_in(&next)?, next);
+            trace = Trace::of(&plan, RowOrder::Ignored)?;
+        }
+
+        let Some(numbers) = NumericText::of(trace, self.ansi) else {
             return Ok(plan);
         };
-        let mut catalog = self.clone();
         catalog.planners.insert(0, Arc::new(numbers));
         // `HAVING coalesce(n, 0) > 1` cannot read `n` if the query groups by that call. The first plan then warns.
-        let again = aside(|| {
-            catalog
-                .planner()
-                .sql_statement_to_plan_with_context(statement, &mut context)
-        });
-        Ok(again.unwrap_or(plan))
+        Ok(plan_in(&catalog).unwrap_or(plan))
     }
 
-    pub(super) fn expression(&self, mut tree: ast::Expr, schema: &DFSchema) -> Result<Expr> {
+    /// Plans an expression. Also returns the origins of the columns in its subqueries.
+    pub(super) fn expression(
+        &self,
+        mut tree: ast::Expr,
+        schema: &DFSchema,
+    ) -> Result<(Expr, ColumnOrigins)> {
         lower(&mut tree)?;
-        self.planner()
-            .sql_to_expr(tree, schema, &mut PlannerContext::new())
-            .map_err(from_datafusion)
+        let plan_in = |catalog: &Self| {
+            let planner = catalog.planner();
+            let planned = planner.sql_to_expr(tree.clone(), schema, &mut PlannerContext::new());
+            planned.map_err(from_datafusion)
+        };
+        let planned = plan_in(self)?;
+        let origins = Trace::of_value(&planned)?.origins;
+        if !origins.has_exact() {
+            return Ok((planned, origins));
+        }
+        Ok((plan_in(&self.with_origins(origins.clone()))?, origins))
     }
 }
 
@@ -144,6 +178,7 @@ impl ContextProvider for Catalog<'_> {
             || Function::parameter(name, self.parameters).map(|function| Arc::new(function.udf()));
         carrier(name)
             .or_else(parameter)
+            .or_else(|| (name == BY_NAME).then(|| Arc::new(Function::ByName.udf())))
             .or_else(|| (name == INCREASING_ID).then(increasing_id))
             .or_else(|| self.state.scalar_functions().get(name).cloned())
     }

@@ -48,6 +48,7 @@ use datafusion::sql::sqlparser::ast;
 use futures::future::BoxFuture;
 use tidegate_change::{Error, Result};
 use tidegate_engine::Reader;
+use tidegate_expression::spark::ColumnOrigins;
 use tidegate_pipeline::derived::ConsistentRead;
 use tidegate_query::Scan;
 
@@ -101,6 +102,8 @@ pub(crate) struct Planner<'a> {
     relations: usize,
     /// The spelling of result columns, by lowercase name.
     spellings: Spellings,
+    /// The origins of the columns that a statement's expressions can read.
+    pub(crate) origins: ColumnOrigins,
 }
 
 impl<'a> Planner<'a> {
@@ -130,6 +133,7 @@ impl<'a> Planner<'a> {
             open_views: Vec::new(),
             relations: 0,
             spellings: HashMap::new(),
+            origins: ColumnOrigins::default(),
         })
     }
 
@@ -240,7 +244,11 @@ impl<'a> Planner<'a> {
         mut tree: ast::Expr,
         schema: &'b DFSchema,
     ) -> BoxFuture<'b, Result<Expr>> {
-        Box::pin(async move { self.prepare(&mut tree).await?.expression(tree, schema) })
+        Box::pin(async move {
+            let (planned, origins) = self.prepare(&mut tree).await?.expression(tree, schema)?;
+            self.origins.extend(origins);
+            Ok(planned)
+        })
     }
 
     /// Rewrites a syntax tree for DataFusion and opens its relations.
@@ -282,6 +290,7 @@ impl<'a> Planner<'a> {
             tables,
             &self.context.parameters,
             self.settings.ansi(),
+            self.origins.clone(),
         );
         let names = Rewriter::reshape(tree, &catalog, &self.spellings)?.into_iter();
         self.spellings

@@ -16,9 +16,11 @@ use datafusion::logical_expr::{Expr, ExprFunctionExt, LogicalPlan, LogicalPlanBu
 use datafusion::sql::sqlparser::ast::{
     FunctionArg, FunctionArgExpr, Query, SetExpr, SetOperator, SetQuantifier, TableFactor, Values,
 };
-use tidegate_expression::spark::{AnsiMode, Typed};
+use tidegate_expression::spark::{AnsiMode, Resolver, Typed};
 
 use super::columns::unique;
+use super::comparisons::{RowOrder, Trace};
+use crate::error::to_datafusion;
 
 /// Starts the alias of a subquery that is a set operation or `VALUES`. The rest is the prefix of unnamed columns.
 pub(super) const ROWS: &str = "__rows_";
@@ -28,7 +30,7 @@ const SCRATCH: &str = "__scratch";
 type Context<'a> = &'a mut dyn RelationPlannerContext;
 
 #[derive(Debug)]
-pub(super) struct SparkOperators(pub(super) AnsiMode);
+pub(super) struct SparkOperators(pub(super) Resolver);
 
 impl RelationPlanner for SparkOperators {
     fn plan_relation(
@@ -52,7 +54,7 @@ impl RelationPlanner for SparkOperators {
                     body,
                     &subquery,
                     &alias.name.value[ROWS.len()..],
-                    self.0,
+                    &self.0,
                     context,
                 )?
             }
@@ -101,12 +103,12 @@ fn rows(
     body: SetExpr,
     shell: &Query,
     prefix: &str,
-    ansi: AnsiMode,
+    resolver: &Resolver,
     context: Context<'_>,
 ) -> Result<LogicalPlan> {
     let is_own = plans(&body);
     match body {
-        SetExpr::Values(own) => values(own, prefix, ansi, context),
+        SetExpr::Values(own) => values(own, prefix, resolver.0, context),
         SetExpr::SetOperation {
             left,
             op,
@@ -114,10 +116,16 @@ fn rows(
             right,
         } if is_own => {
             let (left, right) = (
-                rows(*left, shell, prefix, ansi, context)?,
-                rows(*right, shell, prefix, ansi, context)?,
+                rows(*left, shell, prefix, resolver, context)?,
+                rows(*right, shell, prefix, resolver, context)?,
             );
-            combine(op, set_quantifier == SetQuantifier::All, left, right, ansi)
+            combine(
+                op,
+                set_quantifier == SetQuantifier::All,
+                left,
+                right,
+                resolver,
+            )
         }
         other => {
             let subquery = Box::new(Query {
@@ -181,12 +189,26 @@ fn combine(
     keeps_duplicates: bool,
     left: LogicalPlan,
     right: LogicalPlan,
-    ansi: AnsiMode,
+    &Resolver(ansi, ref origins): &Resolver,
 ) -> Result<LogicalPlan> {
     let typed = |side: &LogicalPlan| {
-        let columns = side.schema().columns().into_iter();
+        // An unnamed column gets another name in each plan, so the side itself must show its origin.
+        let mut traced = Vec::new();
+        if origins.has_exact() {
+            traced = Trace::of(side, RowOrder::Ignored)
+                .map_err(to_datafusion)?
+                .columns;
+        }
+        let columns = side.schema().columns().into_iter().enumerate();
         columns
-            .map(|column| Typed::of(Expr::Column(column), side.schema()))
+            .map(|(position, column)| {
+                let mut typed = Typed::of(Expr::Column(column), side.schema())?;
+                typed.origin = traced
+                    .get(position)
+                    .map(|own| own.origin)
+                    .unwrap_or_default();
+                Ok(typed)
+            })
             .collect::<Result<Vec<_>>>()
     };
     let mut taken = HashSet::new();

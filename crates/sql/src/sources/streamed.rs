@@ -13,6 +13,7 @@ use datafusion::physical_plan::ExecutionPlan;
 use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt, stream};
 use tidegate_change::hidden::ORDER;
+use tidegate_change::numbers::EXACT_FIELD;
 use tidegate_change::{Code, Error, Result};
 use tidegate_delta::TableSnapshot;
 use tidegate_delta::cdc::{CHANGE_TYPE, change_type};
@@ -69,6 +70,14 @@ impl StreamedRows {
     pub(crate) fn table_of(scan: &TableScan) -> Option<(String, Arc<TableSnapshot>)> {
         let provider = source_as_provider(&scan.source).ok()?;
         provider.downcast_ref::<Self>()?.table.clone()
+    }
+
+    /// Whether each column of a scan of such rows has [`EXACT_FIELD`].
+    pub(crate) fn exact_columns(scan: &TableScan) -> Vec<bool> {
+        let provider = source_as_provider(&scan.source).ok();
+        let rows = provider.as_ref().and_then(|own| own.downcast_ref::<Self>());
+        let fields = rows.into_iter().flat_map(|rows| rows.columns.fields());
+        Vec::from_iter(fields.map(|field| field.metadata().contains_key(EXACT_FIELD)))
     }
 
     /// Rows that can be scanned only once.

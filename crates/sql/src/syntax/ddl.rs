@@ -314,6 +314,9 @@ impl Cursor {
     }
 }
 
+/// The function that casts a value to the type of its second argument, and matches the fields of structs by name.
+pub(crate) const BY_NAME: &str = "__cast_by_name";
+
 impl ViewDefinition {
     /// Moves the column list into the query.
     fn name_columns(&mut self) -> Result<()> {
@@ -331,6 +334,9 @@ impl ViewDefinition {
             .zip(&names)
             .map(|(own, name)| match own.type_name.as_str() {
                 "" => name.clone(),
+                type_name if type_name.to_ascii_lowercase().contains("struct<") => {
+                    format!("{BY_NAME}({name}, CAST(NULL AS {type_name})) AS {name}")
+                }
                 type_name => format!("CAST({name} AS {type_name}) AS {name}"),
             });
         let start = match columns.iter().all(|own| own.type_name.is_empty()) {

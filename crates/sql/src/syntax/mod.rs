@@ -4,7 +4,7 @@
 //! most of Databricks' grammar and accepts many clauses that would then have to be rejected one by one.
 
 mod cursor;
-mod ddl;
+pub(crate) mod ddl;
 mod definition;
 mod dml;
 mod flow;

@@ -1,9 +1,11 @@
 //! Records with each refresh why a view may differ from the same query in the source database.
 
 use datafusion::logical_expr::LogicalPlan;
+use tidegate_change::spec::TextComparison;
 use tidegate_change::{Result, Warning, WarningCode};
 use tidegate_engine::lineage::{Lineage, trigger};
 use tidegate_engine::views::schedule;
+use tidegate_expression::spark::NumberOrigin;
 
 use super::columns::Columns;
 use super::query::ViewQuery;
@@ -38,7 +40,8 @@ pub(super) fn record(
         .chain(columns.outdated.iter().cloned());
     lineage.inexact = messages.take(MESSAGES_MAX).collect();
     for (column, facts) in spec.schema.iter().flatten().zip(trace.columns) {
-        for (mark, _) in facts.marks {
+        let number = (facts.origin == NumberOrigin::Exact).then_some(TextComparison::Number);
+        for mark in facts.marks.into_iter().map(|(mark, _)| mark).chain(number) {
             lineage
                 .text_comparisons
                 .entry(column.name.clone())

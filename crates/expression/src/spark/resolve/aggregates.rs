@@ -14,9 +14,10 @@ use datafusion_functions_aggregate::{
 };
 use tidegate_change::types::list_of;
 
+use super::exact::{NumberOrigin, PRODUCT_SCALE_MAX};
 use super::nested::member;
 use super::numeric::number;
-use super::{AnsiMode, Typed, call, mismatch};
+use super::{AnsiMode, Resolver, Typed, call, mismatch};
 use crate::spark::cast::CastMode;
 use crate::spark::extremes::last_extreme;
 use crate::spark::functions::numbers::divide;
@@ -131,6 +132,7 @@ impl Clauses<'_> {
         Ok(match (mode, self.ansi) {
             // `AnsiMode::finish` makes this cast wrap around.
             (CastMode::Strict, AnsiMode::Off) if result.is_integer() => total.to(&result)?,
+            (CastMode::Strict, _) if value.origin == NumberOrigin::Exact => total.natively(&result),
             (CastMode::Try, _) | (_, AnsiMode::Off) => {
                 Typed::new(try_cast(total.expr, result.clone()), result)
             }
@@ -146,7 +148,11 @@ impl Clauses<'_> {
             self.sum(value, mode)?,
             self.apply(count::count_udaf(), value)?,
         ];
-        let result = bounded_decimal(i32::from(precision) + 4, i32::from(scale) + 4);
+        // An exact product has far more fraction digits than Spark's, and few whole ones.
+        let is_product =
+            value.origin == NumberOrigin::Exact && i32::from(scale) >= PRODUCT_SCALE_MAX;
+        let added = if is_product { 0 } else { 4 };
+        let result = bounded_decimal(i32::from(precision) + 4, i32::from(scale) + added);
         Ok(match mode {
             CastMode::Try => Typed::kernel("try_mean", Body::Try(divide), &parts, result),
             _ => Typed::kernel("mean", Body::Strict(divide), &parts, result),
@@ -232,10 +238,16 @@ impl Clauses<'_> {
     }
 }
 
-pub(super) fn resolve(name: &str, whole: &Expr, schema: &DFSchema, ansi: AnsiMode) -> Result<Expr> {
+pub(super) fn resolve(
+    name: &str,
+    whole: &Expr,
+    schema: &DFSchema,
+    resolver: &Resolver,
+) -> Result<Expr> {
+    let &Resolver(ansi, ref origins) = resolver;
     let arguments = match whole {
-        Expr::AggregateFunction(own) => Typed::all(&own.params.args, schema)?,
-        Expr::WindowFunction(own) => Typed::all(&own.params.args, schema)?,
+        Expr::AggregateFunction(own) => origins.all(&own.params.args, schema)?,
+        Expr::WindowFunction(own) => origins.all(&own.params.args, schema)?,
         _ => Vec::new(),
     };
     super::check_comparable(name, &arguments)?;
@@ -344,6 +356,10 @@ fn adapt(name: &str, mut whole: Expr, arguments: &[Typed]) -> Result<Expr> {
     };
     match (name, arguments) {
         ("lead" | "lag", [value, _, default]) => {
+            let value = match value.origin {
+                NumberOrigin::Exact => &value.to(&Typed::common([value, default])?)?,
+                _ => value,
+            };
             // DataFusion takes the default only as a literal of the value's type.
             let default = default.to(&value.data_type)?.constant()?;
             let default = ScalarValue::try_from_array(&build(&[&default], &value.data_type)?, 0)?;

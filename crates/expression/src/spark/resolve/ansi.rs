@@ -12,7 +12,7 @@ use tidegate_change::TableSpec;
 use tidegate_change::types::{list_of, map_of};
 
 use super::conditionals::cast_target;
-use super::{Typed, call, comparison_operator};
+use super::{Typed, call, comparison_operator, exact};
 use crate::spark::cast::lenient::wrapped;
 use crate::spark::cast::{CastMode, convert};
 use crate::spark::functions::numbers::wrapping_quotient;
@@ -73,7 +73,7 @@ impl AnsiMode {
     /// # Errors
     /// If Spark has no such cast.
     pub fn widened(self, values: &[Typed]) -> Result<Vec<Typed>> {
-        if self == Self::On {
+        if self == Self::On || exact::beyond_common(values).is_some() {
             return Ok(values.to_vec());
         }
         // Strings come first, because they combine with types that have nothing else in common.

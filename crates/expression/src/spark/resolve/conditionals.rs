@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use arrow::datatypes::DataType;
+use arrow::datatypes::{DECIMAL256_MAX_PRECISION, DataType};
 use bigdecimal::BigDecimal;
 use datafusion_common::tree_node::TreeNode;
 use datafusion_common::{DFSchema, DataFusionError, Result, ScalarValue, plan_datafusion_err};
@@ -15,7 +15,7 @@ use datafusion_functions::core::expr_fn::coalesce;
 use tidegate_change::types::parse_sql_type;
 
 use super::numeric::beside_decimal;
-use super::{AnsiMode, Typed, call, comparison_operator, unresolved};
+use super::{AnsiMode, Resolver, Typed, call, comparison_operator, exact, unresolved};
 use crate::spark::cast::{CastMode, number};
 use crate::spark::kernel::Kernel;
 use crate::spark::types::{bounded_decimal, digits, display};
@@ -168,6 +168,12 @@ fn all_to(values: &[Typed], to: &DataType) -> Result<Vec<Expr>> {
 /// Casts values for a comparison. Exact numbers that DataFusion widens as Spark does stay as they are, so that a key
 /// column is still recognized.
 fn comparable(values: &[Typed]) -> Result<Vec<Expr>> {
+    if let Some(scale) = exact::beyond_common(values) {
+        let wide = DataType::Decimal256(DECIMAL256_MAX_PRECISION, scale as i8);
+        return Ok(Vec::from_iter(
+            values.iter().map(|value| value.natively(&wide).expr),
+        ));
+    }
     let common = Typed::common(values)?;
     let is_lossless = digits(&common).is_some_and(|(precision, _)| precision < 38);
     let convert = |value: &Typed| match is_lossless && digits(&value.data_type).is_some() {
@@ -259,8 +265,9 @@ fn is_fallible(expression: &Expr) -> bool {
 }
 
 /// Applies Spark's casts to the operands of an expression that DataFusion has planned.
-pub(super) fn coerce(whole: &Expr, schema: &DFSchema, ansi: AnsiMode) -> Result<Expr> {
-    let typed = |operand: &Expr| Typed::of(operand.clone(), schema);
+pub(super) fn coerce(whole: &Expr, schema: &DFSchema, resolver: &Resolver) -> Result<Expr> {
+    let &Resolver(ansi, ref origins) = resolver;
+    let typed = |operand: &Expr| origins.typed(operand, schema);
     match whole {
         Expr::Case(Case {
             expr,
@@ -289,6 +296,7 @@ pub(super) fn coerce(whole: &Expr, schema: &DFSchema, ansi: AnsiMode) -> Result<
                 return Ok(case(None, conditions.collect::<Result<_>>()?, &results)?.expr);
             }
             let mut tests = match expr {
+                Some(_) if exact::beyond_common(&tests).is_some() => comparable(&tests)?,
                 Some(_) => all_to(&tests, &Typed::common(&tests)?)?,
                 None => tests.iter().map(truth).collect::<Result<_>>()?,
             };
@@ -309,10 +317,9 @@ pub(super) fn coerce(whole: &Expr, schema: &DFSchema, ansi: AnsiMode) -> Result<
         Expr::InSubquery(test) if test.subquery.subquery.schema().fields().len() == 1 => {
             let plan = &test.subquery.subquery;
             let column = Expr::Column(plan.schema().columns().remove(0));
-            let mut sides = comparable(&ansi.widened(&[
-                typed(&test.expr)?,
-                Typed::of(column.clone(), plan.schema())?,
-            ])?)?;
+            let mut sides = comparable(
+                &ansi.widened(&[typed(&test.expr)?, origins.typed(&column, plan.schema())?])?,
+            )?;
             let subquery = match sides.remove(1) {
                 same if same == column => Arc::clone(plan),
                 converted => Arc::new(

@@ -6,6 +6,7 @@ mod aggregates;
 mod ansi;
 mod conditionals;
 mod datetimes;
+pub(super) mod exact;
 mod native;
 mod nested;
 mod numeric;
@@ -33,6 +34,7 @@ use crate::expanded_size;
 pub use aggregates::EXTREME_BY;
 pub(super) use aggregates::is_aggregate;
 pub use ansi::AnsiMode;
+use exact::ColumnOrigins;
 pub use typed::Typed;
 
 /// The function that carries the arguments of a lowered call.
@@ -96,7 +98,7 @@ impl ScalarUDFImpl for Carrier {
 
 /// The first expression planner for a lowered syntax tree.
 #[derive(Debug)]
-pub struct Resolver(pub AnsiMode);
+pub struct Resolver(pub AnsiMode, pub ColumnOrigins);
 
 impl ExprPlanner for Resolver {
     fn plan_binary_op(
@@ -119,10 +121,15 @@ impl ExprPlanner for Resolver {
             left if !matches!(raw.op, BinaryOperator::Custom(_)) => {
                 Operands::List(vec![left, raw.right])
             }
+            Expr::ScalarFunction(mut call) if name == "__spelled" => {
+                let mut path = call.args.remove(0);
+                nested::respell(&mut path, call.args);
+                return Ok(PlannerResult::Planned(path));
+            }
             Expr::ScalarFunction(call) if call.name() == CARRIER => Operands::List(call.args),
             whole => Operands::Whole(whole),
         };
-        let resolved = match operands.resolve(name, schema, self.0) {
+        let resolved = match operands.resolve(name, schema, self) {
             Err(error) if matches!(error.find_root(), DataFusionError::SchemaError(..)) => {
                 return operands.unresolved().map(PlannerResult::Planned);
             }
@@ -156,16 +163,17 @@ enum Operands {
 }
 
 impl Operands {
-    fn resolve(&self, name: &str, schema: &DFSchema, ansi: AnsiMode) -> Result<Expr> {
+    fn resolve(&self, name: &str, schema: &DFSchema, resolver: &Resolver) -> Result<Expr> {
+        let Resolver(ansi, origins) = resolver;
         match self {
-            Self::List(arguments) => Ok(ansi.call(name, &Typed::all(arguments, schema)?)?.expr),
+            Self::List(arguments) => Ok(ansi.call(name, &origins.all(arguments, schema)?)?.expr),
             Self::Whole(whole @ (Expr::AggregateFunction(_) | Expr::WindowFunction(_))) => {
-                aggregates::resolve(name, whole, schema, ansi)
+                aggregates::resolve(name, whole, schema, resolver)
             }
             Self::Whole(whole @ (Expr::Case(_) | Expr::Like(_) | Expr::InSubquery(_)))
                 if name.starts_with("__") =>
             {
-                conditionals::coerce(whole, schema, ansi)
+                conditionals::coerce(whole, schema, resolver)
             }
             Self::Whole(whole) => native::bounded(whole, schema),
         }

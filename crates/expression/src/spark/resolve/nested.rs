@@ -6,6 +6,7 @@ use std::sync::Arc;
 use arrow::array::{ArrayRef, StructArray};
 use arrow::datatypes::{DataType, Field, Fields};
 use datafusion_common::{DataFusionError, Result, plan_datafusion_err, plan_err};
+use datafusion_expr::Expr;
 use datafusion_functions::core::expr_fn::get_field;
 use tidegate_change::types::{list_of, map_of};
 use tidegate_change::variant::VARIANT;
@@ -420,6 +421,23 @@ pub(super) fn member(parent: &Typed, name: &str) -> Result<Typed> {
         &[parent.clone(), Typed::literal(index as i32)],
         list_of(data_type),
     ))
+}
+
+/// Gives the map keys in a path of [`member`]s their original spelling.
+pub(super) fn respell(path: &mut Expr, mut names: Vec<Expr>) {
+    if let (Expr::ScalarFunction(call), Some(name)) = (path, names.pop()) {
+        let is_key = call.name().ends_with("__index");
+        if let [parent, key] = call.args.as_mut_slice() {
+            if is_key
+                && key
+                    .as_literal()
+                    .is_some_and(|own| own.try_as_str().is_some())
+            {
+                *key = name;
+            }
+            respell(parent, names);
+        }
+    }
 }
 
 /// A generator such as `explode` gives an array with one struct for each row, which the query unnests.

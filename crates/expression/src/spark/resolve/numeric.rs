@@ -6,10 +6,13 @@ use bigdecimal::RoundingMode;
 use datafusion_common::{Result, ScalarValue};
 use datafusion_expr::Expr;
 
+use super::exact::{self, NumberOrigin};
 use super::{Typed, call, datetimes, mismatch};
 use crate::spark::functions::numbers;
 use crate::spark::kernel::{Body, RowFunction};
-use crate::spark::types::{adjusted_decimal, bounded_decimal, digits, is_datetime, is_interval};
+use crate::spark::types::{
+    DIGITS_MAX, adjusted_decimal, bounded_decimal, digits, is_datetime, is_interval,
+};
 
 pub(super) const NAMES: &str = "try_add try_subtract try_multiply try_divide try_mod mod pmod div negative \
     positive abs round bround floor ceil ceiling shiftleft shiftright shiftrightunsigned format_number";
@@ -136,14 +139,17 @@ fn arithmetic(name: &str, left: &Typed, right: &Typed) -> Result<Typed> {
         _ => numbers::remainder,
     };
     let (operands, result) = if matches!(common, DataType::Decimal128(..)) {
-        let exact = |value: &Typed| {
+        let number = |value: &Typed| {
             if value.data_type.is_numeric() {
                 Ok(value.clone())
             } else {
                 value.to(&common)
             }
         };
-        let operands = [exact(&operands[0])?, exact(&operands[1])?];
+        let operands = [number(&operands[0])?, number(&operands[1])?];
+        if let Some(result) = exact::arithmetic(name, &operands) {
+            return Ok(result);
+        }
         let result = decimal_result(name, &operands).ok_or_else(|| mismatch(name, &operands))?;
         (operands, result)
     } else {
@@ -181,7 +187,10 @@ fn decimal_result(name: &str, [left, right]: &[Typed; 2]) -> Option<DataType> {
         "*" | "try_multiply" => adjusted_decimal(p1 + p2 + 1, s1 + s2),
         "/" | "try_divide" => {
             let scale = (s1 + p2 + 1).max(6);
-            adjusted_decimal(p1 - s1 + s2 + scale, scale)
+            // An exact divisor may have more fraction digits than in Spark, which must not cost the quotient any.
+            let is_wider = right.origin == NumberOrigin::Exact && p2 == DIGITS_MAX;
+            let gained = if is_wider { s2.min(6) } else { s2 };
+            adjusted_decimal(p1 - s1 + gained + scale, scale)
         }
         "div" => DataType::Int64,
         _ => adjusted_decimal((p1 - s1).min(p2 - s2) + scale, scale),

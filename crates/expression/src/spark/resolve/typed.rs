@@ -5,10 +5,13 @@ use arrow::datatypes::{DataType, Schema};
 use datafusion_common::{DFSchema, Result, ScalarValue, plan_datafusion_err, plan_err};
 use datafusion_expr::{Expr, ExprSchemable, Operator, cast, lit};
 
+use super::exact::{self, DECLARATION, NumberOrigin, has_decimal};
 use crate::compiled::physical_of;
 use crate::spark::cast::{CastMode, convert};
 use crate::spark::kernel::{Body, Kernel};
-use crate::spark::types::{can_cast_implicitly, common_type, digits, display, working_type};
+use crate::spark::types::{
+    DIGITS_MAX, bounded_decimal, can_cast_implicitly, common_type, digits, display, working_type,
+};
 use crate::spark::value::{Value, read};
 
 /// An expression and its type.
@@ -18,11 +21,17 @@ pub struct Typed {
     pub expr: Expr,
     /// Its type.
     pub data_type: DataType,
+    /// Whether it may be rounded.
+    pub origin: NumberOrigin,
 }
 
 impl Typed {
     pub(super) fn new(expr: Expr, data_type: DataType) -> Self {
-        Self { expr, data_type }
+        Self {
+            expr,
+            data_type,
+            origin: NumberOrigin::Declared,
+        }
     }
 
     pub(super) fn boolean(expr: Expr) -> Self {
@@ -77,6 +86,10 @@ impl Typed {
     /// # Errors
     /// If they have none.
     pub fn common<'a>(values: impl IntoIterator<Item = &'a Self>) -> Result<DataType> {
+        let values = Vec::from_iter(values);
+        if let Some(scale) = exact::beyond_common(values.iter().copied()) {
+            return Ok(bounded_decimal(DIGITS_MAX, scale));
+        }
         values
             .into_iter()
             .try_fold(DataType::Null, |common, value| {
@@ -127,6 +140,9 @@ impl Typed {
             }
             // The optimizer sees through its own casts, so a filter on a widened column still skips files.
             _ if widens || (from.is_integer() && *to == DataType::Float64) => self.natively(to),
+            CastMode::Strict if self.origin == NumberOrigin::Exact && has_decimal(to) => {
+                exact::converted(self, to)
+            }
             CastMode::Try => self.converted("try_cast", mode, to),
             _ => self.converted(if from.is_string() { "parse" } else { "cast" }, mode, to),
         })
@@ -134,6 +150,17 @@ impl Typed {
 
     /// A cast that the statement asks for. DataFusion leaves its own casts out of the names that identify expressions.
     pub(super) fn explicitly(&self, to: &DataType, mode: CastMode) -> Result<Self> {
+        if self.origin != NumberOrigin::Declared
+            && has_decimal(to)
+            && mode.accepts(&self.data_type, to)
+        {
+            let mode = if mode == CastMode::Strict {
+                mode
+            } else {
+                CastMode::Try
+            };
+            return Ok(self.converted(&format!("{DECLARATION}{mode:?}"), mode, to));
+        }
         let converted = self.cast(to, mode)?;
         let is_unnamed = self.data_type != *to && matches!(converted.expr, Expr::Cast(_));
         Ok(if is_unnamed {

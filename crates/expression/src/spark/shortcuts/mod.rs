@@ -21,6 +21,7 @@ use chrono::{Datelike, NaiveDate};
 
 use super::functions::{dates, numbers};
 use super::time::DAY;
+use super::types::digits;
 
 /// Takes the arguments, of which one with a single element is a constant, and the type of the result.
 pub(super) type ArrayShortcut = fn(&[ArrayRef], &DataType) -> Option<ArrayRef>;
@@ -28,9 +29,14 @@ pub(super) type ArrayShortcut = fn(&[ArrayRef], &DataType) -> Option<ArrayRef>;
 /// The shortcut of the kernel with this name, if it has one.
 pub(super) fn find(name: &str) -> Option<ArrayShortcut> {
     Some(match name.trim_start_matches("lenient_") {
-        "+" | "try_add" => |a, to| aligned(a, to, i128::checked_add),
-        "-" | "try_subtract" => |a, to| aligned(a, to, i128::checked_sub),
+        "+" | "try_add" | "exact+" => |a, to| aligned(a, to, i128::checked_add),
+        "-" | "try_subtract" | "exact-" => |a, to| aligned(a, to, i128::checked_sub),
         "*" | "try_multiply" => multiply,
+        "exact*" => |a, to| {
+            let scale = |data_type| Some(digits(data_type)?.1);
+            let needed = scale(a.first()?.data_type())? + scale(a.get(1)?.data_type())?;
+            (scale(to)? == needed).then(|| multiply(a, to))?
+        },
         "/" | "try_divide" | "mean" | "try_mean" => divide,
         "mod" | "try_mod" => {
             |a, to| integers(a, to, i64::checked_rem).or_else(|| aligned(a, to, i128::checked_rem))

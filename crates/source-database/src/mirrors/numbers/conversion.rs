@@ -1,7 +1,7 @@
 //! Rewrites the columns of a table with other types.
 
 use tidegate_change::numbers::with_element_type;
-use tidegate_change::spec::{ResolvedSpec, TextComparison};
+use tidegate_change::spec::ResolvedSpec;
 use tidegate_change::{Result, TableSpec, types};
 use tidegate_stream::run::Event;
 use tidegate_stream::session::Session;
@@ -12,7 +12,6 @@ use crate::progress::HasDatabaseTable;
 /// A spec in which some numbers have other types of values or elements.
 fn converting(stored: &ResolvedSpec, wanted: &Conversions) -> Result<TableSpec> {
     let mut spec = stored.spec.clone();
-    let mut marks = spec.text_comparisons();
     let mut columns = Vec::from_iter(stored.columns.iter().map(|known| known.column.clone()));
     for column in &mut columns {
         let Some(element) = wanted.get(&column.name) else {
@@ -21,12 +20,8 @@ fn converting(stored: &ResolvedSpec, wanted: &Conversions) -> Result<TableSpec> 
         let data_type = with_element_type(&column.data_type()?, element.clone());
         column.type_name = types::type_name(&data_type)?;
         column.default = None;
-        if !spec.marks_number(&column.name) {
-            let marks = marks.entry(column.name.clone()).or_default();
-            marks.insert(TextComparison::Number);
-        }
+        spec.mark_number(&column.name);
     }
-    spec.set_text_comparisons(&marks);
     spec.schema = Some(columns);
     Ok(spec)
 }

@@ -52,6 +52,8 @@ pub(super) async fn edits(
     let source_columns = Arc::clone(source.rows()?.schema());
     let stored = target.rows(Subset::All)?;
     let target_columns = Arc::clone(stored.schema());
+    planner.note_origins(&plan, &source_columns)?;
+    planner.note_origins(stored.plan(), &target_columns)?;
     let both = source_columns
         .join(&target_columns)
         .map_err(from_datafusion)?;

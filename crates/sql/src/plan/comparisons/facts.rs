@@ -9,6 +9,7 @@ use tidegate_change::spec::{ResolvedSpec, TextComparison};
 use tidegate_delta::TableSnapshot;
 use tidegate_delta::actions::SPEC_DOMAIN;
 use tidegate_engine::lineage::{self, Lineage, VIEW_DEFINITION};
+use tidegate_expression::spark::NumberOrigin;
 
 use crate::sources::{StreamedRows, TableRows};
 
@@ -20,6 +21,7 @@ pub(super) const UNEVEN: TextComparison = TextComparison::Padded(0);
 pub(crate) struct Facts {
     /// Each with the `table.column` that it comes from.
     pub(crate) marks: BTreeSet<(TextComparison, String)>,
+    pub(crate) origin: NumberOrigin,
     pub(super) reads_clock: bool,
     /// Set for a literal, to its text or None.
     pub(super) literal: Option<Option<String>>,
@@ -122,7 +124,17 @@ pub(super) fn may_have_padding(node: &LogicalPlan) -> bool {
 
 pub(super) fn scanned(scan: &TableScan) -> Result<Vec<Facts>> {
     let Some((table, snapshot)) = table_of(scan) else {
-        return Ok(Vec::new());
+        let facts = |is_exact| Facts {
+            origin: if is_exact {
+                NumberOrigin::Exact
+            } else {
+                NumberOrigin::Declared
+            },
+            ..Facts::default()
+        };
+        return Ok(Vec::from_iter(
+            StreamedRows::exact_columns(scan).into_iter().map(facts),
+        ));
     };
     let Some(resolved) = snapshot.domain::<Option<ResolvedSpec>>(SPEC_DOMAIN)? else {
         return Ok(Vec::new());
@@ -136,6 +148,7 @@ pub(super) fn scanned(scan: &TableScan) -> Result<Vec<Facts>> {
     let masks = resolved.masks();
     let mut columns = vec![Facts::default(); scan.projected_schema.fields().len()];
     for (name, mut marks) in marked {
+        let is_exact = marks.iter().any(TextComparison::is_number);
         // The other marks would change how a running flow compares numbers.
         marks.retain(|mark| !is_stream || matches!(mark, TextComparison::Padded(_)));
         let position = scan
@@ -145,6 +158,9 @@ pub(super) fn scanned(scan: &TableScan) -> Result<Vec<Facts>> {
         if let Some(position) = position.filter(|_| !masks.contains_key(&name.to_lowercase())) {
             let origin = format!("{table}.{name}");
             let column = &mut columns[position];
+            if is_exact {
+                column.origin = NumberOrigin::Exact;
+            }
             column
                 .marks
                 .extend(marks.into_iter().map(|mark| (mark, origin.clone())));

@@ -10,8 +10,10 @@ mod padding;
 mod rules;
 mod trace;
 
+use datafusion::common::DFSchema;
 use datafusion::logical_expr::LogicalPlan;
 use tidegate_change::{Result, Warning, WarningCode};
+use tidegate_expression::spark::NumberOrigin;
 
 use super::Planner;
 use crate::error::from_datafusion;
@@ -28,6 +30,26 @@ impl Trace {
 }
 
 impl Planner<'_> {
+    /// Lets later expressions know the origins of a plan's columns, under the names that `schema` gives them.
+    pub(crate) fn note_origins(&mut self, plan: &LogicalPlan, schema: &DFSchema) -> Result<()> {
+        let columns = Trace::of(plan, RowOrder::Ignored)?.columns;
+        for (column, facts) in schema.columns().into_iter().zip(columns) {
+            self.origins.insert(column, facts.origin);
+        }
+        Ok(())
+    }
+
+    /// The result columns that are exact numbers.
+    pub(crate) fn exact_columns(&self, plan: &LogicalPlan) -> Result<Vec<String>> {
+        let (schema, trace) = (
+            self.result_schema(plan)?,
+            Trace::of(plan, RowOrder::Ignored)?,
+        );
+        let columns = schema.fields().iter().zip(trace.columns);
+        let exact = columns.filter(|(_, facts)| facts.origin == NumberOrigin::Exact);
+        Ok(Vec::from_iter(exact.map(|(field, _)| field.name().clone())))
+    }
+
     /// Adds the warnings about a plan's comparisons to those of the statement.
     pub(crate) fn warn_of_comparisons(&self, plan: &LogicalPlan, order: RowOrder) -> Result<()> {
         self.warn_of_differences(Trace::of_corrected(plan, order)?.messages());

@@ -13,13 +13,13 @@ use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
 use datafusion::common::{Column, DFSchema, Result, exec_err};
 use datafusion::logical_expr::planner::{ExprPlanner, PlannerResult, RawBinaryExpr};
 use datafusion::logical_expr::{
-    ColumnarValue, Expr, ExprSchemable, LogicalPlan, LogicalPlanBuilder, ScalarFunctionArgs,
-    ScalarUDF, ScalarUDFImpl, Signature, Volatility,
+    ColumnarValue, Expr, ExprSchemable, LogicalPlanBuilder, ScalarFunctionArgs, ScalarUDF,
+    ScalarUDFImpl, Signature, Volatility,
 };
 use datafusion::sql::sqlparser::ast::BinaryOperator;
 use tidegate_expression::spark::{AnsiMode, Resolver};
 
-use super::trace::{RowOrder, Trace, passed_operands};
+use super::trace::{Trace, passed_operands};
 
 /// Converts the operands of such comparisons before Spark's rules see them.
 #[derive(Debug)]
@@ -32,19 +32,19 @@ pub(crate) struct NumericText {
 }
 
 impl NumericText {
-    /// Returns the planner with which a query must be planned again, if its first plan has such columns.
-    pub(crate) fn of(plan: &LogicalPlan, ansi: AnsiMode) -> tidegate_change::Result<Option<Self>> {
-        let mut columns = Trace::of(plan, RowOrder::Ignored)?.is_number;
+    /// Returns the planner with which a query must be planned again, if the trace of its plan has such columns.
+    pub(crate) fn of(trace: Trace, ansi: AnsiMode) -> Option<Self> {
+        let mut columns = trace.is_number;
         columns.retain(|_, is_number| *is_number);
-        Ok((!columns.is_empty()).then(|| Self {
+        (!columns.is_empty()).then(|| Self {
             columns: columns.into_keys().collect(),
-            resolver: Resolver(ansi),
+            resolver: Resolver(ansi, trace.origins),
             call_keys: Mutex::default(),
             key: ScalarUDF::new_from_impl(NumberKey {
                 signature: Signature::any(1, Volatility::Immutable),
                 is_strict: ansi == AnsiMode::On,
             }),
-        }))
+        })
     }
 
     fn is_marked(&self, value: &Expr) -> Result<bool> {

@@ -15,6 +15,7 @@ use datafusion::logical_expr::{
     Distinct, Expr, ExprSchemable, JoinType, LogicalPlan, Operator, SortExpr, Volatility, lit,
 };
 use tidegate_change::spec::TextComparison;
+use tidegate_expression::spark::{ColumnOrigins, NumberOrigin, has_decimal};
 
 use super::facts::{Facts, scanned};
 use super::padding::Spaces;
@@ -39,6 +40,7 @@ pub(crate) struct Trace {
     pub(crate) depends_on_clock: bool,
     /// For each text column at any level of the plan, whether it is a number wherever it has this qualified name.
     pub(super) is_number: HashMap<Column, bool>,
+    pub(crate) origins: ColumnOrigins,
     /// The columns that are compared differently, by explanation.
     pub(super) differences: BTreeMap<&'static str, BTreeSet<String>>,
     /// The inputs that an expression can read, innermost last.
@@ -49,6 +51,13 @@ impl Trace {
     pub(crate) fn of(plan: &LogicalPlan, order: RowOrder) -> tidegate_change::Result<Self> {
         let mut trace = Self::default();
         trace.columns = trace.plan(plan, order).map_err(from_datafusion)?;
+        Ok(trace)
+    }
+
+    /// Traces the subqueries of an expression.
+    pub(crate) fn of_value(value: &Expr) -> tidegate_change::Result<Self> {
+        let mut trace = Self::default();
+        trace.value(value).map_err(from_datafusion)?;
         Ok(trace)
     }
 
@@ -93,20 +102,21 @@ impl Trace {
         columns.resize(plan.schema().fields().len(), Facts::default());
         for ((qualifier, field), facts) in plan.schema().iter().zip(&mut columns) {
             facts.literal = None;
+            if !has_decimal(field.data_type()) {
+                facts.origin = NumberOrigin::Declared;
+            }
+            let column = || Column::new(qualifier.cloned(), field.name());
+            if facts.origin != NumberOrigin::Declared {
+                self.origins.insert(column(), facts.origin);
+            }
             if *field.data_type() != DataType::Utf8 {
                 if !field.data_type().is_nested() {
                     facts.marks.clear();
                 }
                 continue;
             }
-            let is_number = facts.marks.iter().any(|(mark, _)| {
-                matches!(
-                    mark,
-                    TextComparison::Number | TextComparison::FixedScaleNumber
-                )
-            });
-            let column = Column::new(qualifier.cloned(), field.name());
-            *self.is_number.entry(column).or_insert(true) &= is_number;
+            let is_number = facts.marks.iter().any(|(mark, _)| mark.is_number());
+            *self.is_number.entry(column()).or_insert(true) &= is_number;
         }
         Ok(columns)
     }
@@ -157,6 +167,7 @@ impl Trace {
                 for (position, facts) in columns.split_off(width).into_iter().enumerate() {
                     let column = &mut columns[position % width];
                     column.reads_clock |= facts.reads_clock;
+                    column.origin = column.origin.max(facts.origin);
                     column.add_alternatives(&[column.clone(), facts]);
                 }
             }
@@ -189,7 +200,21 @@ impl Trace {
         &mut self,
         values: impl IntoIterator<Item = &'a Expr>,
     ) -> Result<Vec<Facts>> {
-        values.into_iter().map(|value| self.value(value)).collect()
+        let mut all = Vec::new();
+        for value in values {
+            let mut facts = self.value(value)?;
+            facts.origin = NumberOrigin::of(value, &|column| match self.in_scope(column) {
+                Some(found) => found.origin,
+                None => self.origins.get(column),
+            });
+            all.push(facts);
+        }
+        Ok(all)
+    }
+
+    fn in_scope(&self, column: &Column) -> Option<&Facts> {
+        let mut scopes = self.scopes.iter().rev();
+        scopes.find_map(|(schema, columns)| columns.get(schema.maybe_index_of_column(column)?))
     }
 
     pub(super) fn value(&mut self, value: &Expr) -> Result<Facts> {
@@ -204,11 +229,7 @@ impl Trace {
         })?;
         match value {
             Expr::Column(column) | Expr::OuterReferenceColumn(_, column) => {
-                let mut scopes = self.scopes.iter().rev();
-                let found = scopes.find_map(|(schema, columns)| {
-                    columns.get(schema.maybe_index_of_column(column)?)
-                });
-                return Ok(found.cloned().unwrap_or_default());
+                return Ok(self.in_scope(column).cloned().unwrap_or_default());
             }
             Expr::Literal(constant, _) => {
                 facts.literal = Some(constant.try_as_str().flatten().map(str::to_owned));

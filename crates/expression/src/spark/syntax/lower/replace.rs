@@ -65,8 +65,9 @@ pub(super) fn replacement(expression: &mut Expr) -> Result<Option<Expr>> {
         Expr::InSubquery { .. } => marked("__in_subquery", take(expression)),
         Expr::Like { .. } | Expr::ILike { .. } => marked("__like", take(expression)),
         Expr::CompoundFieldAccess { root, access_chain } => {
-            access(take(root), std::mem::take(access_chain))?
+            spelled(access(take(root), std::mem::take(access_chain))?)
         }
+        Expr::CompoundIdentifier(_) => spelled(take(expression)),
         Expr::JsonAccess { value, path } => {
             resolved("__json_path", vec![take(value), text(&json_path(path)?)])
         }
@@ -200,7 +201,7 @@ fn access(root: Expr, chain: Vec<AccessExpr>) -> Result<Expr> {
                 value,
                 AccessExpr::Dot(key @ Expr::Value(_))
                 | AccessExpr::Subscript(Subscript::Index { index: key }),
-            ) => resolved("__access", vec![value, key]),
+            ) => resolved("__access", vec![spelled(value), key]),
             (_, AccessExpr::Dot(other)) => {
                 return Err(Error::new(
                     Code::InvalidExpression,
@@ -213,6 +214,22 @@ fn access(root: Expr, chain: Vec<AccessExpr>) -> Result<Expr> {
             },
         })
     })
+}
+
+/// Keeps the spelling of a path, which DataFusion lowercases. Its last names may be the keys of maps.
+fn spelled(value: Expr) -> Expr {
+    let Expr::CompoundIdentifier(names) = &value else {
+        return value;
+    };
+    let members = names.iter().skip(1);
+    if !members
+        .clone()
+        .any(|name| name.value.chars().any(char::is_uppercase))
+    {
+        return value;
+    }
+    let spellings = Vec::from_iter(members.map(|name| text(&name.value)));
+    resolved("__spelled", [vec![value], spellings].concat())
 }
 
 /// The steps of `column:path` in the notation of `get_json_object`.
