@@ -9,6 +9,7 @@ mod laterals;
 mod map_groups;
 mod null_safe_joins;
 mod orderings;
+mod physical;
 mod ties;
 mod totals;
 mod uniqueness;
@@ -23,6 +24,7 @@ use datafusion::optimizer::{ApplyOrder, Optimizer, OptimizerConfig, OptimizerRul
 pub(crate) use distinct_pairs::DistinctPairs;
 pub(crate) use map_groups::SortedMapGroups;
 pub(crate) use orderings::physical_plan;
+pub(crate) use physical::physical_rules;
 pub(crate) use totals::has_total;
 pub(crate) use uniqueness::correct as correct_dependencies;
 

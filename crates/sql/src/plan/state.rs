@@ -10,7 +10,7 @@ use tidegate_change::{Error, Result};
 use tidegate_query::QueryMemory;
 
 use super::comparisons::IgnoredPadding;
-use crate::corrections::{DistinctPairs, SortedMapGroups, optimizer_rules};
+use crate::corrections::{DistinctPairs, SortedMapGroups, optimizer_rules, physical_rules};
 use crate::error::from_datafusion;
 use crate::subqueries::Decorrelation;
 
@@ -56,5 +56,6 @@ pub(crate) fn session_state(
         .with_analyzer_rule(Arc::new(DistinctPairs))
         .with_analyzer_rule(Arc::new(Decorrelation))
         .with_optimizer_rules(optimizer_rules())
+        .with_physical_optimizer_rules(physical_rules())
         .build())
 }
