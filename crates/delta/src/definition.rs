@@ -11,8 +11,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use arrow::datatypes::{DataType, Schema, TimeUnit};
 use serde_json::json;
 use tidegate_change::by_name::field_positions;
-use tidegate_change::spec::{FeedMode, ResolvedSpec, Retention};
+use tidegate_change::spec::{ColumnMark, FeedMode, ResolvedSpec, Retention};
 use tidegate_change::{Code, Error, Result, numbers, types};
+use tidegate_expression::GeneratedColumns;
 
 use crate::actions::{
     Action, CLUSTERING_DOMAIN, DomainMetadata, Format, Metadata, Protocol, SPEC_DOMAIN,
@@ -168,7 +169,9 @@ impl TableDefinition {
             let wanted = arrow.field(position).data_type();
             if spec.spec.converts_number(&column.name, &stored, wanted) {
                 convert_column(column, wanted, numbers::is_conversion);
-            } else if !declared.contains(column.name.as_str()) {
+            } else if !declared.contains(column.name.as_str())
+                || spec.spec.has_mark(&column.name, ColumnMark::Inferred)
+            {
                 convert_column(column, wanted, types::is_inferred_again);
             }
         }
@@ -179,7 +182,8 @@ impl TableDefinition {
         }
         // Other engines then compute or check these columns, or else refuse to write.
         for column in &mut assigned.columns {
-            if let Some(expression) = spec.spec.generation(&column.name) {
+            if let Some(expression) = GeneratedColumns::published(&spec.spec, &arrow, &column.name)?
+            {
                 column
                     .metadata
                     .insert(GENERATION_EXPRESSION.into(), expression.into());

@@ -4,11 +4,12 @@ use std::sync::Arc;
 
 use arrow::array::{Array, ArrayRef, RecordBatch, make_comparator};
 use arrow::compute::SortOptions;
-use arrow::datatypes::{DataType, Fields, Schema};
+use arrow::datatypes::{DataType, Fields, Schema, SchemaRef};
 use tidegate_change::spec::{Dialect, TableLayout};
 use tidegate_change::{Code, Error, Result, TableSpec, types};
 
 use crate::Compiled;
+use crate::published::published;
 use crate::spark::{AnsiMode, CastMode, convert};
 
 const REMEDY: &str = "correct the row; or drop the column, or replace the table with an expression that accepts the row, such as try_cast";
@@ -35,11 +36,7 @@ impl GeneratedColumns {
             return Ok(Self::default());
         }
         let stored = layout.table_schema();
-        let inputs = stored
-            .fields()
-            .iter()
-            .filter(|field| spec.generation(field.name()).is_none());
-        let inputs = spec.sql_schema(&Schema::new(inputs.cloned().collect::<Fields>()))?;
+        let inputs = inputs(spec, &stored)?;
 
         let mut formulas = Vec::new();
         for field in stored.fields() {
@@ -57,6 +54,21 @@ impl GeneratedColumns {
             });
         }
         Ok(Self(formulas))
+    }
+
+    /// The expression of a column as the Delta log states it; None for any other column. `stored` has all columns.
+    ///
+    /// # Errors
+    /// `INVALID_SPEC` if a type is invalid.
+    pub fn published(spec: &TableSpec, stored: &Schema, column: &str) -> Result<Option<String>> {
+        let Some(sql) = spec.generation(column) else {
+            return Ok(None);
+        };
+        let typed = spec.sql_schema(stored)?;
+        let to = typed.field_with_name(column).map_err(failed)?.data_type();
+        // An invalid expression is reported by `new`. One that reads the bounds compiles only once the table has them.
+        let text = published(sql, AnsiMode::of(spec), &*inputs(spec, stored)?, to);
+        Ok(Some(text.unwrap_or_else(|_| sql.to_owned())))
     }
 
     /// The names of the columns.
@@ -123,6 +135,13 @@ impl ColumnFormula {
             Err(Error::new(Code::InvalidValue, message).with_hint(REMEDY))
         })
     }
+}
+
+/// The columns that an expression can read.
+fn inputs(spec: &TableSpec, stored: &Schema) -> Result<SchemaRef> {
+    let fields = stored.fields().iter();
+    let fields = fields.filter(|field| spec.generation(field.name()).is_none());
+    spec.sql_schema(&Schema::new(fields.cloned().collect::<Fields>()))
 }
 
 fn failed(error: arrow::error::ArrowError) -> Error {

@@ -26,6 +26,7 @@ mod microseconds;
 mod names;
 mod overflow;
 mod parse;
+mod published;
 pub mod spark;
 mod spec;
 mod syntax_tree;

@@ -58,3 +58,46 @@ def test_spark_computes_a_generated_column(spark, cli):
     spark.sql(f"INSERT INTO {table} (id, n) VALUES (2, 2)")
     cli.run("sql", "INSERT INTO t (id, n) VALUES (3, 3)")
     assert [row["twice"] for row in cli.rows("t")] == [10, 4, 6]
+
+
+GENERATED = {
+    "day DATE": "CAST(at AS DATE)",
+    "y BIGINT": "year(at)",
+    "h INT": "hour(at)",
+    "m STRING": "date_format(at, 'yyyy-MM')",
+    "label STRING": "concat(date_format(at, 'yyyy-MM-dd-HH'), '\\\\')",
+    "text STRING": "at",
+    "midnight TIMESTAMP": "date_trunc('DAY', at)",
+    "first TIMESTAMP": "date_trunc('MONTH', at)",
+    "net DECIMAL(10,2)": "price * 0.85",
+}
+TIMES = ["1969-12-31 23:59:59.5", "2026-01-01 00:00:00", "2026-03-01 20:00:00.000001", "2026-03-02 02:00:00"]
+
+
+@pytest.mark.parametrize("zone", ["UTC", "America/New_York", "Asia/Kolkata"])
+@pytest.mark.parametrize("partitions", ["day", "y, m, h", "midnight"])
+def test_spark_reads_and_writes_generated_columns_in_any_zone(spark, cli, zone, partitions):
+    def insert(table, first):
+        rows = ", ".join(f"({key}, TIMESTAMP '{at}Z', 9.99)" for key, at in enumerate(TIMES, first))
+        return f"INSERT INTO {table} (id, at, price) VALUES {rows}"
+
+    columns = ", ".join(f"{column} GENERATED ALWAYS AS ({sql})" for column, sql in GENERATED.items())
+    cli.run(
+        "sql", f"CREATE TABLE t (id INT, at TIMESTAMP, price DECIMAL(10,2), {columns}) PARTITIONED BY ({partitions})"
+    )
+    cli.run("sql", f"{insert('t', 0)}; {insert('t', 10)}")
+    table = f"delta.`{cli.location('t')}`"
+    spark.conf.set("spark.sql.session.timeZone", zone)
+    for test in "< TIMESTAMP '2026-03-02 03:00:00Z'", ">= TIMESTAMP '2026-03-01 20:00:00Z'":
+        query = f"SELECT id FROM {{}} WHERE at {test} ORDER BY id"
+        assert [row.asDict() for row in spark.sql(query.format(table)).collect()] == cli.json("sql", query.format("t"))
+
+    spark.sql(f"ALTER TABLE {table} SET TBLPROPERTIES (checked = 'yes')")
+    spark.sql(f"OPTIMIZE {table}")
+    spark.sql(insert(table, 20))
+    groups = cli.json(
+        "sql",
+        "SELECT count(*) AS n FROM (SELECT * EXCEPT (id) FROM t) GROUP BY at, price, "
+        + ", ".join(column.split()[0] for column in GENERATED),
+    )
+    assert groups == [{"n": 3}] * len(TIMES)

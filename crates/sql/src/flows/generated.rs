@@ -20,6 +20,11 @@ pub(super) fn divide(
     flow: &mut Flow,
 ) -> Result<()> {
     let inputs = stored_inputs(definition, &flow.clauses)?;
+    let declared = definition
+        .columns
+        .iter()
+        .filter(|own| own.generated.is_none());
+    let declared = Vec::from_iter(declared.map(|own| own.name.clone()));
     let mut items = Vec::new();
     for column in &mut definition.columns {
         let Some(sql) = &column.generated else {
@@ -29,17 +34,34 @@ pub(super) fn divide(
         let reads_bounds = HISTORY_COLUMNS
             .iter()
             .any(|bound| expression.mentions(bound));
+        let compiled = Compiled::new_in(Dialect::Spark, sql, &inputs);
+        // An input that is not declared with a type is stored too, unless the clauses leave it out.
+        let reads_untyped = compiled
+            .as_ref()
+            .is_err_and(|error| error.code() == Code::UnknownColumn)
+            && !matches!(&flow.clauses.columns, Some(Choice::Except(names)) if names.iter().any(|name| expression.mentions(name)));
+        let is_partial =
+            flow.clauses.ignore_nulls.is_some() || flow.clauses.columns_to_update.is_some();
         let is_of_table = match stored {
             Some(stored) => is_stored_as_generated(stored, column)?,
             None if reads_bounds && flow.clauses.scd_type == Some(2) => true,
             None => {
                 !is_needed_by(&flow.clauses, &column.name)
-                    && Compiled::new_in(Dialect::Spark, sql, &inputs).is_ok()
+                    && (compiled.is_ok() || (is_partial && reads_untyped))
             }
         };
         if is_of_table {
             omit_from_clauses(&mut flow.clauses, &column.name);
         } else {
+            let mut updated = declared
+                .iter()
+                .filter(|name| is_updated(&flow.clauses, name));
+            if is_partial
+                && is_updated(&flow.clauses, &column.name)
+                && (reads_untyped || updated.any(|name| expression.mentions(name)))
+            {
+                return Err(stale_after_partial_updates(&column.name, stored.is_some()));
+            }
             items.push(format!("{sql} AS {}", quote_name(&column.name)));
             column.generated = None;
         }
@@ -97,6 +119,27 @@ fn is_stored(clauses: &CdcClauses, column: &str) -> bool {
         Some(Choice::Except(names)) => !has(names, column),
         None => true,
     }
+}
+
+/// Whether a partial update may leave a column out.
+fn is_updated(clauses: &CdcClauses, column: &str) -> bool {
+    is_stored(clauses, column)
+        && !has(&clauses.keys, column)
+        && !has(clauses.sequence.as_deref().unwrap_or_default(), column)
+}
+
+fn stale_after_partial_updates(column: &str, is_stored: bool) -> Error {
+    let message = format!(
+        "the generated column {column} would be computed from each event, so a partial update would leave it stale"
+    );
+    let first = if is_stored {
+        "drop the table, and run the script again; "
+    } else {
+        ""
+    };
+    Error::new(Code::Unsupported, message).with_hint(format!(
+        "{first}the table computes a column that reads only stored ones, and that no clause of the flow names"
+    ))
 }
 
 fn is_needed_by(clauses: &CdcClauses, column: &str) -> bool {

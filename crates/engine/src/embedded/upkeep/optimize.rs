@@ -165,13 +165,15 @@ impl TableEngine {
         })
     }
 
-    /// Lists the columns that rewritten files have statistics for, if an earlier release listed only the keys.
+    /// Corrects what an earlier release published: the columns that have statistics, and the expressions of generated ones.
     async fn declare_statistics(&self, table: &str) -> Result<Option<TableVersion>> {
         let snapshot = self.cluster().snapshot(table).await?;
         let metadata =
             TableDefinition::evolve(&resolved_spec(table, &snapshot)?, &snapshot)?.metadata;
         let columns = metadata.configuration.get(STATS_COLUMNS);
-        if columns.map(String::as_str) == snapshot.property(STATS_COLUMNS) {
+        if columns.map(String::as_str) == snapshot.property(STATS_COLUMNS)
+            && metadata.schema_string == snapshot.metadata.schema_string
+        {
             return Ok(None);
         }
         let unchanged = |stored: &ResolvedSpec| Ok(stored.spec.clone());
