@@ -9,6 +9,7 @@ mod fills;
 pub(crate) mod memory;
 pub(crate) mod mistyped;
 pub(crate) mod outlines;
+mod seeded;
 pub(crate) mod shape;
 mod statement;
 pub(crate) mod tables;

@@ -92,6 +92,9 @@ pub struct Findings {
     /// Columns that some upsert had no field for.
     #[serde(default)]
     pub lacking: BTreeSet<String>,
+    /// The columns that only a seed had, and that these events have (R-H15).
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) unseeded: BTreeSet<String>,
     /// Whether any event came from a source other than flat JSON (R-N5).
     #[serde(default)]
     pub has_fixed_fields: bool,
@@ -140,6 +143,7 @@ impl Findings {
         merge_fields(&mut self.mistyped, other.mistyped);
         merge_fields(&mut self.filled, other.filled);
         self.lacking.extend(other.lacking);
+        self.unseeded.extend(other.unseeded);
         for order in other.column_orders {
             crate::privacy::push_order(&mut self.column_orders, order);
         }
@@ -257,6 +261,7 @@ pub(crate) struct FieldOrder<'p> {
     mistyped: Vec<Seen>,
     filled: Vec<Seen>,
     lacking: BTreeSet<String>,
+    unseeded: BTreeSet<String>,
     lacking_first: Option<BTreeSet<String>>,
     defaults: BTreeMap<String, FieldDefault>,
     pub(crate) ddl: Announcements,
@@ -297,6 +302,7 @@ impl<'p> FieldOrder<'p> {
             mistyped: vec![Seen::Nothing; plan.columns.len()],
             filled: vec![Seen::Nothing; plan.columns.len()],
             lacking: BTreeSet::new(),
+            unseeded: BTreeSet::new(),
             lacking_first: None,
             defaults: BTreeMap::new(),
             ddl: Announcements::default(),
@@ -590,7 +596,17 @@ impl<'p> FieldOrder<'p> {
             }
             _ => {}
         }
-        rows.finish()
+        let seeded = plan.columns.iter().enumerate();
+        let seeded = seeded.filter(|(_, column)| column.is_seeded);
+        let seeded = Vec::from_iter(seeded.map(|(at, column)| (&column.name, rows.has_field(at))));
+        let batch = rows.finish()?;
+        for (name, has_field) in seeded {
+            let values = batch.columns.column_by_name(name);
+            if has_field || values.is_some_and(|own| own.null_count() < own.len()) {
+                self.unseeded.insert(name.clone());
+            }
+        }
+        Ok(batch)
     }
 
     pub(crate) fn findings(self) -> Findings {
@@ -600,9 +616,12 @@ impl<'p> FieldOrder<'p> {
             .iter()
             .zip(self.misfits)
             .filter_map(|(column, seen)| {
-                let needed = wider(column.data_type.clone(), seen.data_type()?);
-                let widens =
-                    needed != column.data_type && types::widens_to(&column.data_type, &needed);
+                let mut needed = seen.data_type()?;
+                if !column.is_exact {
+                    needed = wider(column.data_type.clone(), needed);
+                }
+                let widens = needed != column.data_type
+                    && (column.is_exact || types::widens_to(&column.data_type, &needed));
                 widens.then(|| SeenField {
                     name: column.name.clone(),
                     at: None,
@@ -631,6 +650,7 @@ impl<'p> FieldOrder<'p> {
             mistyped: by_column(self.plan, self.mistyped),
             filled: by_column(self.plan, self.filled),
             lacking: self.lacking,
+            unseeded: self.unseeded,
             lacking_first: self.lacking_first,
             defaults: self.defaults,
             ddl: self.ddl,

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, HashMap};
 
 use arrow::datatypes::DataType;
 use tidegate_change::spec::{
-    AbsentFields, Hiding, OnInvalid, OnUnrepresentable, ResolvedSpec, SourceFormat,
+    AbsentFields, ColumnMark, Hiding, OnInvalid, OnUnrepresentable, ResolvedSpec, SourceFormat,
 };
 use tidegate_change::{Code, Digest, Error, Result, SourceBatch};
 
@@ -73,6 +73,10 @@ pub(crate) struct PlanColumn {
     /// The envelope field that fills it.
     pub(crate) metadata: Option<MetadataField>,
     pub(crate) hiding: Option<Hiding>,
+    /// Whether only a seed has had it, so that an event without the field does not set it (R-H15).
+    pub(crate) is_seeded: bool,
+    /// Whether it copies a number without a declared precision, and so follows its digits.
+    pub(crate) is_exact: bool,
 }
 
 /// What a chunk holds.
@@ -134,6 +138,10 @@ impl DecodePlan {
                 strict: strict.contains(&&column.name),
                 metadata,
                 hiding: hidden.get(&column.name),
+                is_seeded: table.has_mark(&column.name, ColumnMark::Seeded),
+                is_exact: table.source.format != SourceFormat::Postgres
+                    && column.type_name.contains("decimal")
+                    && table.marks_number(&column.name),
             };
             planned.check_default()?;
             columns.push(planned);

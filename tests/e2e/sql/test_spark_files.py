@@ -103,11 +103,11 @@ def test_the_setting_lets_a_stopped_stream_continue_with_its_types(cli):
     script = STREAM.format("in")
     cli.write("in/1.csv", "id,v\n1,1\n")
     cli.run("sql", script)
-    cli.write("in/2.csv", "v,id\n2.5,3000000000\n")
+    cli.write("in/2.csv", "v,id\nmany,3000000000\n")
     assert "SET tidegate.fileRules = spark" in cli.fails("sql", script)
     assert "MALFORMED_RECORDS" in cli.run("sql", SPARK + script).stderr
     rows = cli.json("sql", "SELECT id, v, _rescued_data:v AS rescued FROM t ORDER BY id")
-    assert rows == [dict(id=1, v=1, rescued=None), dict(id=3000000000, v=None, rescued="2.5")]
+    assert rows == [dict(id=1, v=1, rescued=None), dict(id=3000000000, v=None, rescued="many")]
 
 
 def test_a_running_flow_keeps_its_rules_and_the_types_of_new_columns(serve, eventually):

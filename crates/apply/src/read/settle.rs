@@ -133,6 +133,10 @@ pub(crate) fn settle(spec: &ReadSpec, mut summaries: Vec<ReadSummary>) -> Result
     let evolved = evolved.or_else(|| {
         nanoseconds::extend_sequence(&spec.resolved, &all.warnings).filter(|_| spec.is_unwritten)
     });
+    let evolved = evolved.or_else(|| {
+        let is_of_events = all.events > 0 && !spec.is_seed;
+        is_of_events.then(|| findings.without_seed_marks(&spec.resolved))?
+    });
     let evolved = guard_columns(
         &privacy::table_facts(spec),
         &privacy::field_facts(&findings, &all),

@@ -32,6 +32,11 @@ pub fn alter(stored: &ResolvedSpec, mut new: TableSpec) -> Result<ResolvedSpec> 
     new.take_column_changes();
     check_fixed(&stored.spec, &new)?;
     new.inherit_guards(stored);
+    let names = stored
+        .columns
+        .iter()
+        .map(|known| known.column.name.as_str());
+    new.inherit_marks(&stored.spec, names);
     let explained = |error: Error, new: &TableSpec| match HideRequest::between(stored, new) {
         Some(request) => error.with_hint(request.hint(&new.name)),
         None => error,

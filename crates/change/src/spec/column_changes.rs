@@ -106,7 +106,15 @@ impl TableSpec {
         if to.is_none() {
             self.source.metadata_columns.retain(|_, name| name != from);
         }
-        for property in ["comment", "comparesAs", "generated", "notNull", "sqlType"] {
+        for property in [
+            "comment",
+            "comparesAs",
+            "generated",
+            "inferred",
+            "notNull",
+            "seeded",
+            "sqlType",
+        ] {
             let value = self.properties.remove(&format!("column.{from}.{property}"));
             let key = to.map(|to| format!("column.{to}.{property}"));
             self.properties.extend(key.zip(value));

@@ -6,6 +6,7 @@
 
 pub mod alter;
 mod column_changes;
+mod column_marks;
 pub mod documents;
 mod duration;
 mod expectations;
@@ -25,6 +26,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 pub use column_changes::{ChangeKind, ColumnChange, RETIRED, column_id};
+pub use column_marks::ColumnMark;
 pub use duration::{Retention, parse_duration_ms};
 pub use expectations::Expectation;
 pub use layout::{ResolvedSpec, SOURCE_TABLE, TableLayout};

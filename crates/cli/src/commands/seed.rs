@@ -18,8 +18,8 @@ pub(crate) struct SeedArguments {
     /// A query instead, which can rename, filter or correct the rows.
     #[arg(long, value_name = "SQL", conflicts_with = "location")]
     query: Option<String>,
-    /// A table takes the seed of each name once, so the command is safe to repeat.
-    #[arg(long, default_value = "seed")]
+    /// The name of a further seed. A table takes each seed once, until it is truncated or restored to an earlier version.
+    #[arg(long, default_value = "table-seed", hide_default_value = true)]
     name: String,
 }
 
@@ -30,7 +30,11 @@ pub(crate) async fn run(context: &Context, arguments: &SeedArguments) -> Result<
     let quoted = |name: &str| format!("`{}`", name.replace('`', "``"));
     let table = Vec::from_iter(arguments.table.split('.').map(quoted)).join(".");
     let rows = match &arguments.location {
-        Some(location) => format!("SELECT * FROM delta.{}", quoted(location)),
+        Some(location) if location.contains('/') => {
+            format!("SELECT * FROM delta.{}", quoted(location))
+        }
+        // Without a slash, it would be the name of a table.
+        Some(directory) => format!("SELECT * FROM delta.{}", quoted(&format!("./{directory}"))),
         None => arguments.query.clone().unwrap_or_default(),
     };
     let name = quoted(&arguments.name);

@@ -124,6 +124,10 @@ impl Column {
                 }
                 values.append_value(time::timestamp_in_range(micros)?);
             }
+            (Values::Long(_), Scalar::Double(_)) if self.rules.is_inferred => {
+                self.is_mistyped = true;
+                return Err(Failure::Invalid);
+            }
             (Values::Binary(values), Scalar::Bytes(bytes)) => values.append_value(bytes),
             (Values::Text(values), value) => {
                 self.scratch.clear();

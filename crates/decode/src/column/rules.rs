@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
-use tidegate_change::spec::{ColumnSpec, ResolvedSpec, SourceFormat, TimestampEncoding};
+use tidegate_change::spec::{
+    ColumnMark, ColumnSpec, ResolvedSpec, SourceFormat, TimestampEncoding,
+};
 use tidegate_change::{Code, Error, Result, types};
 
 use super::dates::DateFormat;
@@ -93,7 +95,8 @@ impl TextRules {
                 .get(position)
                 .into_iter()
                 .chain(declared)
-                .any(|known| known.name == *name),
+                .any(|known| known.name == *name)
+                || table.has_mark(name, ColumnMark::Inferred),
             keeps_nanos: table.sequence_by.as_ref().and_then(|by| by.names().last()) == Some(name)
                 && spec
                     .sequence_type

@@ -3,6 +3,8 @@
 //! JSON writes the price 5.00 as `5`, so a long may later receive `4.99`, and then becomes a double. A string that
 //! receives other values stays one, with a warning, unless it has had no value (see `empty_fields`).
 
+use arrow::datatypes::DataType;
+use tidegate_change::numbers::{NumberDigits, VALUE_TYPES, element_type, with_element_type};
 use tidegate_change::spec::{OnInvalid, ResolvedSpec, SchemaEvolution, SourceFormat};
 use tidegate_change::{Result, Warning, WarningCode, types};
 
@@ -10,6 +12,25 @@ use super::ordering_columns;
 use crate::findings::Findings;
 use crate::members;
 use crate::seen::Seen;
+
+/// The decimal for a copied number that has outgrown its type. If none holds both types, the rewrite checks the stored values.
+fn holding(stored: &DataType, needed: Option<&DataType>) -> Option<DataType> {
+    let digits = |data_type: &DataType| match *data_type {
+        DataType::Decimal128(precision, scale) => Some(NumberDigits {
+            whole: usize::from(precision - scale.unsigned_abs()),
+            fraction: usize::from(scale.unsigned_abs()),
+            has_other: false,
+        }),
+        _ => None,
+    };
+    let (mut both, needed) = (
+        digits(element_type(stored))?,
+        digits(element_type(needed?))?,
+    );
+    both.include(needed);
+    let element = both.decimal(&VALUE_TYPES).or_else(|| needed.decimal(&[]))?;
+    Some(with_element_type(stored, element))
+}
 
 /// A spec in which some inferred types have changed. The table's files must be rewritten for it.
 #[derive(Debug)]
@@ -21,7 +42,8 @@ pub struct TypeConversion {
 }
 
 impl Findings {
-    /// Converts the inferred longs that received fractions (R-E2). None if no column may change.
+    /// Converts the inferred longs that received fractions, and the copied numbers that received more digits (R-E2).
+    /// None if no column may change.
     ///
     /// # Errors
     /// `INVALID_SPEC` if a stored type is invalid.
@@ -59,8 +81,24 @@ impl Findings {
                 }
             }
         }
+        for field in &self.widened {
+            let is_exact = spec.marks_number(&field.name);
+            let mut columns = resolved.columns.iter_mut().map(|known| &mut known.column);
+            if let Some(column) = columns.find(|own| is_exact && own.name == field.name)
+                && let Some(data_type) = holding(&column.data_type()?, field.data_type().as_ref())
+            {
+                column.type_name = types::type_name(&data_type)?;
+            }
+        }
         if resolved == *stored {
             return Ok(None);
+        }
+        // A flow lists the columns of its query under `schema`.
+        for declared in resolved.spec.schema.iter_mut().flatten() {
+            let mut columns = resolved.columns.iter().map(|known| &known.column);
+            if let Some(column) = columns.find(|own| own.name == declared.name) {
+                declared.type_name.clone_from(&column.type_name);
+            }
         }
         resolved.schema_number += 1;
         Ok(Some(TypeConversion { resolved, warnings }))

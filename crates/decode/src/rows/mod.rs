@@ -180,6 +180,16 @@ impl<'p> Rows<'p> {
         }
     }
 
+    /// Whether all upserts have a field for a column, or some have one whose value is unavailable.
+    pub(crate) fn has_field(&self, index: usize) -> bool {
+        let has_upserts =
+            self.lacking_first.is_some() || matches!(self.ready.get(index), Some(Some(_)));
+        self.authored
+            .get(index)
+            .is_some_and(|own| own.has_unavailable)
+            || (has_upserts && self.lacking.get(index) == Some(&false))
+    }
+
     /// Counts a record without a value, with the warning that it deletes nothing.
     pub(crate) fn skip_tombstone(
         &mut self,
@@ -318,7 +328,7 @@ impl<'p> Rows<'p> {
                     builder.append_json(Raw(default))
                 }
                 _ => {
-                    let counted = upsert && plan.absent == AbsentFields::Null;
+                    let counted = upsert && plan.absent == AbsentFields::Null && !column.is_seeded;
                     authored = counted && matches!(cell, Cell::Absent);
                     self.absent += u64::from(authored);
                     let is_unavailable = matches!(cell, Cell::Unavailable);

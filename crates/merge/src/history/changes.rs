@@ -119,7 +119,12 @@ impl Changes {
     /// What the events of a key can affect.
     #[must_use]
     pub fn reach(&self, rules: &HistoryRules, key: usize) -> Reach {
-        let spared = |image: Option<Image>| image.map(|own| own.inherited).unwrap_or_default();
+        // An event that opens a version clears the seeded leaves of those after it.
+        let spared = |image: Option<Image>| {
+            let mut leaves = image.map(|own| own.inherited).unwrap_or_default();
+            leaves.retain(|leaf| !rules.seeded.contains(leaf));
+            leaves
+        };
         Reach::new(
             rules,
             self.events(key)

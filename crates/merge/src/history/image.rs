@@ -226,6 +226,17 @@ impl Image {
         self.values = Values::Mixed(sources.collect());
     }
 
+    /// Clears what was inherited from a seed, because this upsert opens a version (R-H15).
+    pub(super) fn forget_seeded(&mut self, rules: &HistoryRules) {
+        if let Values::Mixed(sources) = &mut self.values {
+            for leaf in &rules.seeded {
+                if self.inherited.binary_search(leaf).is_ok() {
+                    sources[*leaf] = None;
+                }
+            }
+        }
+    }
+
     /// Approximate bytes of memory that the image takes once it is gathered.
     pub(super) fn bytes(&self, rules: &HistoryRules) -> usize {
         let bytes = |leaf| {

@@ -19,7 +19,7 @@ use arrow::array::ArrayRef;
 use tidegate_change::TableSpec;
 use tidegate_change::history::HistoryLayout;
 use tidegate_change::sequence::SequenceBytes;
-use tidegate_change::spec::TableMode;
+use tidegate_change::spec::{ColumnMark, TableMode};
 
 pub use changes::{Changes, Event};
 pub use record::{Outline, Record, RecordPlace};
@@ -43,6 +43,8 @@ pub struct HistoryRules {
     defaults: Arc<Page>,
     /// Positions of the leaves whose changes open a version.
     tracked: Vec<usize>,
+    /// Positions of the leaves that only a seed has had, ascending (R-H15).
+    seeded: Vec<usize>,
     /// The truncates that reach all keys, ascending. Each acts as a delete.
     truncates: Vec<Bound>,
     /// Those of the source tables that have their own, in addition.
@@ -68,6 +70,12 @@ impl HistoryRules {
         let visible = merge.leaves.len() - usize::from(layout.commit_time.is_some());
         let leaves: Vec<Leaf> = merge.leaves.iter().take(visible).cloned().collect();
         let is_tracked = |leaf: &usize| spec.tracks(&merge.payload[leaves[*leaf].column].name);
+        let is_seeded = |leaf: &usize| {
+            spec.has_mark(
+                &merge.payload[leaves[*leaf].column].name,
+                ColumnMark::Seeded,
+            )
+        };
         let bound = |sequence: &SequenceBytes| Bound {
             sequence: sequence.clone(),
             time: truncate_times.get(sequence).copied(),
@@ -81,6 +89,7 @@ impl HistoryRules {
         let new = BTreeSet::from_iter(new.chain(&merge.context.new_truncates));
         Ok(Self {
             tracked: (0..visible).filter(is_tracked).collect(),
+            seeded: (0..visible).filter(is_seeded).collect(),
             merge: Arc::clone(merge),
             takes_late_events: spec.mode != TableMode::Snapshot,
             layout,

@@ -259,16 +259,16 @@ impl<'a> Timeline<'a> {
             return Ok(Some(truncate.clone()));
         }
         // A delete in the same instant leaves no observable gap (R-H9).
-        Ok(match &next.image {
-            Some(image)
-                if image
-                    .compare(before, rules.tracked.iter().copied())?
-                    .is_eq() =>
+        if let Some(image) = &mut next.image {
+            if image
+                .compare(before, rules.tracked.iter().copied())?
+                .is_eq()
             {
-                None
+                return Ok(None);
             }
-            Some(_) | None => Some(next.at.clone()),
-        })
+            image.forget_seeded(rules);
+        }
+        Ok(Some(next.at.clone()))
     }
 
     /// The slot of a record that is not the head; None if it need not be stored.

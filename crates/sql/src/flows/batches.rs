@@ -66,6 +66,24 @@ pub(super) async fn run(
     );
     // A table remembers its producers permanently, and commits the mark with the rows.
     let name = flow.name.as_deref().unwrap_or(table).to_ascii_lowercase();
+    if let Some(stored) = target
+        .stored
+        .as_ref()
+        .filter(|own| seeds::is_seed(flow, own))
+    {
+        let Some(sequence) = seeds::sequence(&reader, table, &name, &flow.query).await? else {
+            return Ok(Vec::new());
+        };
+        let options = ApplyOptions {
+            sequence: Some(sequence),
+            ..ApplyOptions::default()
+        };
+        return Ok(vec![
+            seeds::load(context, stored, &flow.query, options)
+                .boxed()
+                .await?,
+        ]);
+    }
     let source = format!("{ONCE_PREFIX}{name}");
     if flow.once && exists(&reader, table) && writer.has_producer(table, &source).await? {
         return Ok(Vec::new());
@@ -80,17 +98,6 @@ pub(super) async fn run(
         input_order: InputOrder::Unordered,
         ..ApplyOptions::default()
     };
-    if let Some(stored) = target
-        .stored
-        .as_ref()
-        .filter(|own| seeds::is_seed(flow, own))
-    {
-        return Ok(vec![
-            seeds::load(context, stored, &flow.query, options)
-                .boxed()
-                .await?,
-        ]);
-    }
     let version = match &flow.kind {
         FlowKind::Append | FlowKind::Changes => None,
         FlowKind::Snapshots { version: None } => Some(implicit_version(context, target).await?),
@@ -279,7 +286,8 @@ async fn apply(
     {
         plan = context.deadline.bound(planner.query(&flow.query)).await?;
     }
-    let events = Events::of(target, flow, &*planner.result_schema(&plan)?)?;
+    let mut events = Events::of(target, flow, &*planner.result_schema(&plan)?)?;
+    events.exact = planner.exact_columns(&plan)?;
     let mut fields = events.fields(target, flow)?;
     if let Some(Version { value, .. }) = version {
         fields["snapshot_version_type"] = types::type_name(value.data_type())?.into();

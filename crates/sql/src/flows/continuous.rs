@@ -117,6 +117,7 @@ pub(super) async fn run(
                 (from, source)
             }
             StreamSource::Files(options) => {
+                events.hinted.extend_from_slice(&options.hinted);
                 let (origin, columns) = (options.origin(), json!(options.columns).to_string());
                 events
                     .properties
@@ -454,6 +455,7 @@ fn events_of(
 ) -> Result<Events> {
     let columns = planner.result_schema(plan)?;
     let mut events = Events::of(target, flow, &columns)?;
+    events.exact = planner.exact_columns(plan)?;
     events.fields(target, flow)?;
     let sequence = flow.clauses.sequence.as_deref().unwrap_or_default();
     // A join of streams can deliver an event twice, which must then have the same sequence.

@@ -66,6 +66,24 @@ pub(super) fn lacking_columns(table: &ResolvedSpec, rows: &Schema) -> Schema {
     Schema::new(lacking)
 }
 
+/// The condition under which an end only stands for "never", as 9999-12-31 does. None for a type without such a custom.
+fn far_end(sequence_type: &DataType, end: &str) -> Option<String> {
+    match sequence_type {
+        DataType::Date32 | DataType::Timestamp(..) => Some(format!("{end} >= '2099-01-01'")),
+        DataType::Utf8 => Some(format!(
+            "{end} RLIKE '^(2099|2[1-9][0-9][0-9]|[3-9][0-9][0-9][0-9])-[01][0-9]-'"
+        )),
+        // The last day of 9999 as digits, in seconds and in milliseconds, and the greatest integers.
+        integer if integer.is_integer() => Some(format!(
+            "{end} IN (99991231, 99991231235959, {}, {}) OR {end} BETWEEN 253402214400 AND 253402300799 \
+             OR {end} BETWEEN 253402214400000 AND 253402300799999",
+            i32::MAX,
+            i64::MAX
+        )),
+        _ => None,
+    }
+}
+
 /// How the rows of one query become events of one table.
 pub(super) struct SeedPlan {
     table: String,
@@ -171,6 +189,10 @@ impl SeedPlan {
                 )
             }
             None => quote_name(&history.end),
+        };
+        let end = match far_end(&self.sequence_type, &typed(&end)) {
+            Some(is_far) => format!("if({is_far}, NULL, {end})"),
+            None => end,
         };
         let window =
             format!("OVER (PARTITION BY {keys} ORDER BY _seed_start ROWS UNBOUNDED PRECEDING)");

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use arrow::datatypes::{DataType, Schema};
 use serde_json::{Value, json};
 use tidegate_change::spec::{
-    Dialect, Expectation, FeedMode, OnViolation, ResolvedSpec, ScdType, SchemaEvolution, TableMode,
-    Ties, alter,
+    ColumnMark, Dialect, Expectation, FeedMode, OnViolation, ResolvedSpec, ScdType,
+    SchemaEvolution, TableMode, Ties, alter,
 };
 use tidegate_change::variant::{have_same_variants, stored_type};
 use tidegate_change::{Code, Error, Result, TableSpec, types};
@@ -204,6 +204,10 @@ pub(super) struct Events {
     /// The columns that are only stored if `COLUMNS` lists them.
     pub(super) auxiliary: Vec<String>,
     pub(super) clauses: CdcClauses,
+    /// The columns that are numbers without a declared precision.
+    pub(super) exact: Vec<String>,
+    /// The columns whose types the options of files declare.
+    pub(super) hinted: Vec<String>,
 }
 
 impl Events {
@@ -257,6 +261,8 @@ impl Events {
                 .chain(flow.clauses.computed.clone())
                 .collect(),
             clauses: flow.clauses.clone(),
+            exact: Vec::new(),
+            hinted: Vec::new(),
         };
         match flow.kind {
             FlowKind::Changes if target.is_mixed => events.in_common_form(target),
@@ -501,6 +507,33 @@ impl Events {
         Ok(())
     }
 
+    /// Lets batches widen the numbers whose types only the query has chosen.
+    fn mark_undeclared(&self, spec: &mut TableSpec, definition: &TableDefinition, target: &Target) {
+        let has =
+            |names: &[String], name: &str| names.iter().any(|own| own.eq_ignore_ascii_case(name));
+        let typed = definition
+            .columns
+            .iter()
+            .filter(|own| !own.type_name.is_empty());
+        let typed = Vec::from_iter(typed.map(|own| own.name.clone()));
+        for field in self.columns.fields() {
+            let name = field.name();
+            let stored = target.stored.as_ref().and_then(|own| own.column(name));
+            // Without the table's definition, only a new column is known to be undeclared.
+            let is_known = stored.is_some() && target.definition.is_none();
+            let is_fixed = spec.keys.contains(name)
+                || spec.sequence_by.iter().any(|by| by.names().contains(name));
+            if is_known || is_fixed || has(&typed, name) || has(&self.hinted, name) {
+                continue;
+            }
+            if has(&self.exact, name) {
+                spec.mark_number(name);
+            } else if types::contains(field.data_type(), &|leaf| *leaf == DataType::Int64) {
+                spec.set_mark(name, ColumnMark::Inferred);
+            }
+        }
+    }
+
     /// Leaves the columns that the table lacks in the definition. Declared ones come first and determine their types.
     fn add_columns(
         &self,
@@ -510,19 +543,25 @@ impl Events {
     ) -> Result<()> {
         let stored = target.stored.as_ref();
         let found = columns_of(&self.columns)?;
+        self.mark_undeclared(spec, definition, target);
         for column in &mut definition.columns {
             let name = self.column(&column.name);
-            if column.type_name.is_empty() {
+            let is_declared = !column.type_name.is_empty();
+            if !is_declared {
                 let name = self.column(&column.name)?;
                 let same = found.iter().filter(|own| own.name == name);
                 column.type_name = same.map(|own| own.type_name.as_str()).collect();
             }
             column.name = name.unwrap_or_else(|_| column.name.clone());
+            // Batches may have widened such a column.
+            let follows_values = !is_declared
+                && (spec.has_mark(&column.name, ColumnMark::Inferred)
+                    || spec.marks_number(&column.name));
             for stored in spec
                 .schema
                 .iter_mut()
                 .flatten()
-                .filter(|own| own.name == column.name)
+                .filter(|own| own.name == column.name && !follows_values)
             {
                 stored.type_name =
                     types::type_name(&stored_type(&types::parse_sql_type(&column.type_name)?))?;

@@ -20,6 +20,7 @@ use super::direct;
 use super::feeds::FeedGuard;
 use super::joined_views::{JoinedInput, JoinedViewRefresher};
 use super::lineage::inputs_of;
+use crate::catalog::exists;
 use crate::context::{Context, Engine};
 use crate::error::{at, invalid, without_value};
 use crate::execution::spawn;
@@ -317,6 +318,14 @@ async fn evaluate(
             binding.read(&files, &planner.reader).boxed().await?
         }
     });
+    // The rows of a table keep its marks.
+    if let Some(range) = range.as_ref().filter(|_| is_named)
+        && let Some(rows) = &mut planner.streams.input
+        && exists(&planner.reader, &range.source.name)
+    {
+        let snapshot = planner.reader.snapshot(&range.source.name, None).await?;
+        rows.table = Some((range.source.name.clone(), Arc::new(snapshot)));
+    }
     let receiver = binding.receiver.as_deref();
     let guard = receiver.map(|table| (FeedGuard::install(&context, &mut planner, query), table));
     let mut plan = planner.query(query).await?;

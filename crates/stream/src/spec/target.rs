@@ -217,6 +217,9 @@ impl Target {
         {
             spec.set_text_comparisons(&marks);
         }
+        if let Some(stored) = existing {
+            spec.inherit_marks(stored, stored.declared_names().into_iter());
+        }
         self.layers.add_hiding(&mut spec, existing);
         Ok(spec)
     }

@@ -1,17 +1,19 @@
 //! The columns of files that no schema declares.
 
 use std::collections::HashSet;
+use std::sync::Arc;
 
 use arrow::array::AsArray;
 use futures::TryStreamExt;
 use serde_json::{Map, Value};
+use tidegate_change::spec::ColumnMark;
 use tidegate_change::text::time::{parse_date, parse_timestamp};
 use tidegate_change::{Code, Error, Result};
-use tidegate_decode::{FileFormat, Findings, evolve};
+use tidegate_decode::{DecodePlan, FileFormat, Findings, evolve};
 
-use super::options::{NewColumns, decoded_name, is_variant, original_name};
+use super::options::{Mode, NewColumns, UNNAMED_COLUMN, decoded_name, is_variant, original_name};
 use super::spark::{TextFiles, warn_of_differences};
-use super::{Decoder, FileOptions, Files, check, lines};
+use super::{Decoder, FileOptions, Files, check, lines, misread};
 use crate::settings::FileRules;
 
 const STRING: &str = "string";
@@ -80,8 +82,19 @@ impl FileOptions {
         sampled: usize,
         inference: Inference,
     ) -> Result<()> {
-        let (known, decoder) = (self.columns.len(), Decoder::new(files, self)?);
-        let (mut findings, mut header) = (Findings::default(), None);
+        let (known, mut spec) = (self.columns.len(), self.spec(true)?);
+        // Without a rescue, a later fraction would only stop the flow. Its table decides whether it takes a double.
+        if inference == Inference::Later && self.mode == Mode::Fail && self.rescued.is_none() {
+            for (name, _) in &self.columns {
+                spec.spec
+                    .set_mark(&decoded_name(name), ColumnMark::Inferred);
+            }
+        }
+        let decoder = Decoder {
+            plan: Arc::new(DecodePlan::new(&spec)?),
+            ..Decoder::new(files, self)?
+        };
+        let (mut findings, mut header, mut has_unnamed) = (Findings::default(), None, false);
         let is_csv = (0..sampled).all(|file| decoder.format(file) == Some(FileFormat::Csv));
         // An invalid record is reported when it is read, unless it is why there are no columns.
         let mut validity = Ok(());
@@ -89,20 +102,35 @@ impl FileOptions {
             let mut chunks = decoder.chunks(file);
             while let Some(decoded) = chunks.try_next().await? {
                 validity = validity.and_then(|()| decoded.batches.iter().try_for_each(check));
+                let mut warnings = decoded
+                    .batches
+                    .iter()
+                    .flat_map(|own| own.warnings.as_slice());
+                has_unnamed |= warnings.any(misread::is_unnamed_column);
                 findings.merge(decoded.findings)?;
                 if is_csv && header.is_none() {
                     header = decoded.batches.iter().find_map(|batch| batch.origin.raw(0));
                 }
             }
         }
-        let spec = self.spec(true)?;
         let spec = evolve(&spec, &findings, true)?.unwrap_or(spec);
+        let spec = findings
+            .convert_to_doubles(&spec)?
+            .map_or(spec, |own| own.resolved);
+        if !self.infers_strings
+            && let Some(warning) = findings.spelled_nulls(&spec).first()
+        {
+            return Err(misread::spelled_null(warning));
+        }
         let columns = spec.columns.into_iter().map(|own| own.column);
         let columns = columns.map(|own| (original_name(&own.name).to_owned(), own.type_name));
         for declared in std::mem::replace(&mut self.columns, columns.collect()) {
             if is_variant(&declared.1) {
                 self.put(declared);
             }
+        }
+        if has_unnamed {
+            self.put((UNNAMED_COLUMN.to_owned(), STRING.to_owned()));
         }
         self.check_new_columns(known, inference)?;
         if self.columns.is_empty() {
@@ -177,7 +205,15 @@ impl FileOptions {
         }
         if let Some(text) = header {
             let position = |name: &str| text.find(&format!("{}:", Value::from(name)));
-            self.columns[known..].sort_by_cached_key(|own| position(&own.0).unwrap_or(usize::MAX));
+            let unlisted = |name: &str| {
+                if name == UNNAMED_COLUMN {
+                    0
+                } else {
+                    usize::MAX
+                }
+            };
+            self.columns[known..]
+                .sort_by_cached_key(|own| position(&own.0).unwrap_or_else(|| unlisted(&own.0)));
         }
     }
 

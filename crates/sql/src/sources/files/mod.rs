@@ -6,6 +6,7 @@
 mod inference;
 mod lines;
 mod metadata;
+mod misread;
 mod options;
 mod rescue;
 mod spark;
@@ -332,6 +333,9 @@ impl Reader {
             !(decoded.findings.fields.is_empty() && decoded.findings.grown.is_empty());
         let mut batches = Vec::new();
         for batch in &decoded.batches {
+            for warning in batch.warnings.as_slice() {
+                misread::check(warning, &self.options)?;
+            }
             let warnings = batch.warnings.clone().into_vec().into_iter();
             for mut warning in warnings.filter(|warning| warning.is(WarningCode::TextEscapes)) {
                 warning.message = reworded(&warning.message);

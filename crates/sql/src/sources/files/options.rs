@@ -44,6 +44,9 @@ const WITHOUT_EFFECT: [&str; 19] = [
     "validateoptions",
 ];
 
+/// Spark's name for a first column that has none.
+pub(super) const UNNAMED_COLUMN: &str = "_c0";
+
 /// Options with the value that describes what always happens.
 const ALWAYS: [(&str, &str); 9] = [
     ("ignorecorruptfiles", "false"),
@@ -118,6 +121,9 @@ pub(crate) struct FileOptions {
     /// It belongs to the pipeline of a stream, and not to its query.
     #[serde(skip)]
     pub(crate) allows_overwrites: Option<bool>,
+    /// The columns whose types the statement declares. Only the table of a flow needs to know them.
+    #[serde(skip)]
+    pub(crate) hinted: Vec<String>,
     /// Whether the script computes hashes. It only decides about a warning.
     #[serde(skip)]
     pub(crate) is_hashed: bool,
@@ -327,6 +333,7 @@ impl FileOptions {
                 return Err(unsupported(&format!("a VARIANT in a struct in {option}"))
                     .with_hint("declare the whole column as VARIANT"));
             }
+            self.hinted.push(field.name().clone());
             self.put((
                 field.name().clone(),
                 types::sql_type_name(field.data_type())?,
@@ -364,11 +371,18 @@ impl FileOptions {
             || self.date_format.is_some()
             || self.timestamp_format.is_some();
         let has_feed = self.columns.iter().any(|own| decoded_name(&own.0) != own.0);
-        let adds_columns = self.rescued.is_some() || self.has_metadata || has_feed;
+        let adds_columns =
+            self.rescued.is_some() || self.has_metadata || has_feed || self.names_first_column();
         !(self.is_fixed || changes_values || adds_columns)
             && self.include.is_none()
             && self.source.is_empty()
             && (self.mode, self.new_columns) == Default::default()
+    }
+
+    /// Whether a header's first column is read although it has no name.
+    pub(super) fn names_first_column(&self) -> bool {
+        !self.source.contains_key("header")
+            && self.columns.iter().any(|own| own.0 == UNNAMED_COLUMN)
     }
 
     /// Adds the columns that an earlier run inferred; the types that the statement declares win.
@@ -407,6 +421,9 @@ impl FileOptions {
         let mut source = json!(is_original.then_some(&self.source));
         for name in FEED_COLUMNS {
             source["columns"][name] = decoded_name(name).into();
+        }
+        if self.names_first_column() {
+            source["columns"][""] = UNNAMED_COLUMN.into();
         }
         let spec = json!({
             "name": "read_files",

@@ -208,7 +208,7 @@ impl Comparison {
             }
         };
         let mut declared = options.columns.iter().enumerate().take(names.len());
-        if options.is_fixed
+        if self.files.matches_by_position()
             && let Some((_, (name, _))) =
                 declared.find(|(position, _)| column_of(*position) != Some(*position))
         {

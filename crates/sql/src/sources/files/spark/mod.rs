@@ -93,6 +93,11 @@ impl TextFiles {
         self.decoder.open(&self.decoder.files.selected[file])
     }
 
+    /// A declared schema matches cells by position, unless data is rescued: Databricks then ignores `enforceSchema`.
+    fn matches_by_position(&self) -> bool {
+        self.options.is_fixed && !(self.options.rescued.is_some() && self.has_header())
+    }
+
     fn has_header(&self) -> bool {
         !self.options.source.contains_key("header")
     }

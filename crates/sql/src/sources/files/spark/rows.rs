@@ -194,7 +194,7 @@ impl FileReader {
         Ok(())
     }
 
-    /// A declared schema matches the cells by position, and an inferred one by name.
+    /// The column of each cell.
     fn layout_of(&self, line: u64, first: &[Option<&str>]) -> Vec<(String, Option<usize>)> {
         let options = &self.files.options;
         if !options.source.contains_key("delimiter")
@@ -208,7 +208,7 @@ impl FileReader {
         }
         let names = self.files.cell_names(first);
         let by_name: Vec<_> = names.iter().map(|name| options.position(name)).collect();
-        if !options.is_fixed {
+        if !self.files.matches_by_position() {
             return names.into_iter().zip(by_name).collect();
         }
         let is_in_file = |column: &usize| {
