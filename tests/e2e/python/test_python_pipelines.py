@@ -499,3 +499,24 @@ def test_the_name_of_a_table_qualifies_its_columns(cli, pipeline):
         f"{pets}.select(F.struct(F.lit(7).alias('id')).alias('pets')).select('pets.id')": [[7]],
     }
     check_frames(cli, pipeline, cases)
+
+
+SHARED = """
+import dlt
+
+def rows():
+    return spark.range(4)
+
+dlt.expect_all_or_drop({"small": "id < 2"})(dlt.table(rows, name="good"))
+dlt.table(dlt.expect_all_or_drop({"large": "id >= 2"})(rows), name="quarantine")
+dlt.table(rows, name="every")
+[row] = spark.sql("SELECT array(named_struct('n', map('k', 1))) AS a, TIMESTAMP '2026-01-01 10:00:00' AS t").collect()
+print(row.a[0].n, row.t)
+"""
+
+
+def test_datasets_share_a_function_but_not_its_expectations(cli, pipeline):
+    cli.write("shared.py", SHARED)
+    assert pipeline("shared.py").stdout == "{'k': 1} 2026-01-01 10:00:00\n"
+    found = [rows(cli, f"SELECT min(id), max(id) FROM {table}") for table in ("good", "quarantine", "every")]
+    assert found == [[(0, 1)], [(2, 3)], [(0, 3)]]

@@ -1,5 +1,6 @@
 """The functions of `dlt` and `pyspark.pipelines`."""
 
+import functools
 import inspect
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
@@ -18,6 +19,8 @@ Query = Callable[[], DataFrame]
 Decorator = Callable[[Query], Query]
 
 _CONSTRAINTS = "_tidegate_constraints"
+# Marks the function of one dataset, so that an outer decorator adds its expectations to that dataset.
+_IS_DEFINED = "_tidegate_is_defined"
 # These are no clauses of a statement. Apart from `spark_conf`, they only tune Databricks' execution or file layout.
 _TUNING = {"spark_conf", "cluster_by_auto", "refresh_policy", "format"}
 _TABLE_OPTIONS = {"comment", "table_properties", "partition_cols", "cluster_by", "path", "schema", "private"}
@@ -218,8 +221,9 @@ def _decorate(query: Query | str | None, name: str | None, define: Callable[[str
     """Serves `@decorator`, `@decorator("name")` and `@decorator(name="name")`."""
 
     def decorator(function: Query) -> Query:
-        define(query if isinstance(query, str) else name or function.__name__, function)
-        return function
+        own = _copy(function, is_defined=True)
+        define(query if isinstance(query, str) else name or function.__name__, own)
+        return own
 
     return decorator(query) if callable(query) else decorator
 
@@ -228,10 +232,22 @@ def _expecting(expectations: Mapping[str, Any], action: str) -> Decorator:
     constraints = [Constraint(name, _expressions.text(rule), action) for name, rule in expectations.items()]
 
     def decorator(query: Query) -> Query:
-        vars(query)[_CONSTRAINTS] = constraints + _constraints(query)
-        return query
+        own = query if vars(query).get(_IS_DEFINED) else _copy(query, is_defined=False)
+        vars(own)[_CONSTRAINTS] = constraints + _constraints(own)
+        return own
 
     return decorator
+
+
+def _copy(query: Query, is_defined: bool) -> Query:
+    """The same function with its own expectations, because several datasets can share one."""
+
+    @functools.wraps(query)
+    def copy(*arguments: Any, **named: Any) -> DataFrame:
+        return query(*arguments, **named)
+
+    vars(copy)[_IS_DEFINED] = is_defined
+    return copy
 
 
 def _constraints(query: Query) -> list[Constraint]:

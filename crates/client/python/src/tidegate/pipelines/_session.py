@@ -6,12 +6,11 @@ from collections.abc import Mapping
 from typing import Any
 
 from sqlframe.base import functions
-from sqlframe.base.types import Row
 from sqlframe.standalone import StandaloneSession
 from sqlglot import exp
 
 from .._statements import identifier, qualified
-from . import _expressions, _functions, _script
+from . import _expressions, _functions, _rows, _script
 from ._datasets import Datasets
 from ._dbutils import Conf
 from ._expressions import Verbatim
@@ -141,12 +140,7 @@ class Session(StandaloneSession):
         return [(column["col_name"], column["data_type"]) for column in columns]
 
     def rows(self, query: str) -> list[Any]:
-        table = self.datasets.connection.sql(query)
-        # The constructor of Row would turn decimals into floats.
-        rows = [tuple.__new__(Row, values) for values in zip(*(own.to_pylist() for own in table.columns), strict=True)]
-        for row in rows:
-            row.__fields__ = table.column_names
-        return rows
+        return _rows.collect(self.datasets.connection.sql(query))
 
     def _update_inputs(self, statement: str) -> None:
         for name in _script.tables(statement):
