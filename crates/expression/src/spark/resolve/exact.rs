@@ -224,7 +224,7 @@ fn fitted(unscaled: Option<i256>, scale: i32, to: &DataType) -> Result<Value> {
     fitting.ok_or_else(|| too_many_digits(to))
 }
 
-/// It is no Arrow error, so no mode turns it into NULL.
+/// This is not an Arrow error, so no mode turns it into NULL.
 fn too_many_digits(to: &DataType) -> DataFusionError {
     let message = format!(
         "an exact result of a number without a declared precision does not fit {}",
